@@ -6,6 +6,7 @@ mod copy;
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -276,13 +277,13 @@ async fn keep_discarding(node: &Arc<Node>) -> Infallible {
         if is_complete {
             let mut changes = node.slots.state_changes();
             let has_kept_keys = node.slots.has_keyspace() && node.slots.keyspace().copy_bytes() > 0;
-            let due = tokio::time::Instant::now() + KEPT_KEYS_INTERVAL;
+            let mut due = pin!(tokio::time::sleep(KEPT_KEYS_INTERVAL));
             while node.topology.view().version() == view.version() {
                 tokio::select! {
                     biased;
                     // The sender lives as long as the node.
                     _ = changes.changed() => {}
-                    () = tokio::time::sleep_until(due), if has_kept_keys => break,
+                    () = &mut due, if has_kept_keys => break,
                 }
             }
         }
