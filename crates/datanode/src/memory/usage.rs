@@ -40,7 +40,10 @@ impl MemoryUsage {
     /// the lock of the settings until it has stored all values.
     pub(super) fn for_eviction(memory: &Memory) -> Self {
         let _settings = memory.settings.current.lock();
-        Self::of(memory)
+        let usage = Self::of(memory);
+        // A node that spills counts the holes that the copy of a database leaves, but must evict no key for them when its disk is full.
+        let has_copy = memory.spill.is_some() && usage.max != memory.configured_max();
+        if has_copy { Self { wasted: 0, ..usage } } else { usage }
     }
 
     /// Returns the eviction policy of a kind of database.
