@@ -142,8 +142,6 @@ def wrong_copies(setup):
     process = follow(setup, target.url)
     target.query("FLUSHALL")
     wait_until_ready(process, "the target was flushed")
-    target.pipeline([["MULTI"], ["REPLICAOF", "127.0.0.1", 1], ["REPLICAOF", "NO", "ONE"], ["EXEC"]])
-    wait_until_ready(process, "has been a replica")
     setup.processes.stop(target.process)
     process.wait_for("try to connect", lambda: "cannot use the target" in process.output())
     setup.processes.restart(target.process).wait_for_port(target.port)
@@ -193,6 +191,12 @@ def replaced_target(setup):
     process.send_signal(signal.SIGCONT)
     ended(process, "database 0 has 1 key")
     expect(keys_of(target.port), "0:foreign")
+
+    # A promoted replica has the keys of its former primary.
+    process = follow(setup, target.url, "--flush")
+    resp.Connection(target.port).pipeline([["MULTI"], ["REPLICAOF", "127.0.0.1", 1], ["REPLICAOF", "NO", "ONE"], ["EXEC"]])
+    ended(process, "check that you may delete these keys")
+    expect(keys_of(target.port), "0:exported")
 
 
 def too_large_request(setup):

@@ -68,7 +68,7 @@ pub(crate) async fn run(args: &ExportArgs) -> CliResult {
         never = export.show_progress() => match never {},
     };
     drop(progress);
-    output::print(&outcome.map_err(|error| match servers.has_written {
+    output::print(&outcome.map_err(|error| match servers.has_written() {
         true => CliError::Failed(format!("{error}\n{INCOMPLETE_COPY}")),
         false => error,
     })?)

@@ -24,8 +24,7 @@ const STABLE_FIELDS: [(&str, &str); 5] = [
     ("annulet_sharding_version", "has sharded or unsharded a database"),
 ];
 /// The further fields of INFO that must not change on the target, which has no tracker.
-const STABLE_TARGET_FIELDS: [(&str, &str); 5] = [
-    ("master_replid2", "has been a replica"),
+const STABLE_TARGET_FIELDS: [(&str, &str); 4] = [
     ("annulet_member_addresses", "has gained or lost a node"),
     ("cmdstat_flushall", "was flushed"),
     ("cmdstat_flushdb", "was flushed"),
@@ -44,11 +43,9 @@ pub(super) struct Servers<'a> {
     /// The number in the cluster and the number in the target of each exported database.
     pub(super) databases: Vec<(u8, u8)>,
     pub(super) libraries: ExportedLibraries,
-    /// Whether the export may have changed the target.
-    pub(super) has_written: bool,
     target: Source,
-    /// The id of the target's cluster or process to which the export has written.
-    target_id: Option<String>,
+    /// Identifies the server to which the export has written.
+    written_target: Option<InfoBaseline>,
     cluster_id: String,
     /// The client addresses of the cluster's nodes, in case `--node` fails.
     members: Vec<String>,
@@ -81,9 +78,8 @@ impl<'a> Servers<'a> {
             args,
             databases,
             libraries: ExportedLibraries::default(),
-            has_written: false,
             target,
-            target_id: None,
+            written_target: None,
             cluster_id: info_field(&info, CLUSTER_ID).unwrap_or_default().to_owned(),
             members: member_addresses(&info),
         };
@@ -97,13 +93,17 @@ impl<'a> Servers<'a> {
 
     /// Deletes the keys that an earlier attempt has written to the target. With `--flush`, the first attempt deletes any keys.
     ///
-    /// Fails instead if the target has keys that may not be from this export, because another server answers at its address now.
+    /// Fails instead if the target has keys that may not be from this export: another server answers at its address, or it has been a replica.
     pub(super) async fn empty_target(&mut self, target: &mut Link) -> ExportResult {
-        let InfoBaseline(info) = InfoBaseline::read(target).await?;
-        let id = info_field(&info, CLUSTER_ID).or(info_field(&info, "run_id")).map(str::to_owned);
-        if self.args.flush && !self.has_written || id.is_some() && id == self.target_id {
+        let now = InfoBaseline::read(target).await?;
+        let has_own_keys = self.written_target.as_ref().is_some_and(|it| {
+            now.server_id().is_some()
+                && now.server_id() == it.server_id()
+                && !now.was_replica_since(it)
+        });
+        if self.args.flush && !self.has_written() || has_own_keys {
             // Noted first, so that the next attempt goes on if a flush fails.
-            (self.has_written, self.target_id) = (true, id);
+            self.written_target = Some(now);
             for (_, db) in &self.databases {
                 if target.try_select(*db).await? {
                     target.call(&["FLUSHDB"]).await?;
@@ -111,9 +111,14 @@ impl<'a> Servers<'a> {
             }
         } else {
             self.check_empty(target).await?;
-            (self.has_written, self.target_id) = (true, id);
+            self.written_target = Some(now);
         }
         Ok(())
+    }
+
+    /// Returns whether the export may have changed the target.
+    pub(super) fn has_written(&self) -> bool {
+        self.written_target.is_some()
     }
 
     async fn check_empty(&self, target: &mut Link) -> ExportResult {
@@ -125,9 +130,9 @@ impl<'a> Servers<'a> {
         if used.is_empty() {
             return Ok(());
         }
-        let remedy = match self.has_written {
+        let remedy = match self.has_written() {
             true => {
-                "it has restarted or is another server, so check that you may delete these keys"
+                "it has restarted, has been a replica, or is another server, so check that you may delete these keys"
             }
             false => "choose empty databases with --db, or add --flush to delete these keys first",
         };
@@ -235,6 +240,18 @@ impl InfoBaseline {
         link.call(&INFO).await.map(Self)
     }
 
+    /// Returns the id of the server's cluster or process.
+    fn server_id(&self) -> Option<&str> {
+        info_field(&self.0, CLUSTER_ID).or(info_field(&self.0, "run_id"))
+    }
+
+    /// Returns whether the server was promoted from a replica after the `earlier` reply.
+    fn was_replica_since(&self, earlier: &Self) -> bool {
+        // Redis sets this id to zeros when it frees its replication backlog.
+        let [now, earlier] = [self, earlier].map(|it| info_field(&it.0, "master_replid2"));
+        now != earlier && now.is_some_and(|id| id.bytes().any(|digit| digit != b'0'))
+    }
+
     /// Fails if the exported cluster may have lost keys or writes.
     pub(super) async fn check_source(&self, link: &mut Link) -> ExportResult {
         self.compare(&Self::read(link).await?, &STABLE_FIELDS, "the cluster")
@@ -244,6 +261,9 @@ impl InfoBaseline {
     pub(super) async fn check_target(&self, link: &mut Link) -> ExportResult {
         let now = Self::read(link).await?;
         self.compare(&now, &[&STABLE_FIELDS[..], &STABLE_TARGET_FIELDS].concat(), "the target")?;
+        if now.was_replica_since(self) {
+            return Err(ExportError::Transient("the target has been a replica".to_owned()));
+        }
         let mut evictions = info_fields(&now.0).filter(|field| field.0.ends_with("evicted_keys"));
         if evictions.any(|(name, keys)| keys != "0" && Some(keys) != info_field(&self.0, name)) {
             return Err(ExportError::fatal(format!(
