@@ -15,7 +15,7 @@ use annulet_ring::{NodeId, Slot};
 use annulet_store::{Db, Effect, ExportProgress, SpilledEntries, translate_effects};
 
 use super::owned_slots;
-use crate::exec::mode_switch::{ATTEMPT_ENDED, await_replicas, lock_when_free};
+use crate::exec::mode_switch::{ATTEMPT_ENDED, COPY_TOO_LARGE, await_replicas, lock_when_free};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::peer::requests::{ApplyCopy, AskError, DiskRequest, PeerRequest, Peers};
@@ -276,6 +276,9 @@ fn refusal(receiver: &NodeId, error: AskError) -> SwitchStep {
     let reason = match error {
         // Only a FLUSHALL ends an attempt on a node before the NameNode has ended it.
         AskError::Failed(error) if error.code() == ATTEMPT_ENDED => return SwitchStep::Flushed,
+        AskError::Failed(error) if error.to_string().ends_with(COPY_TOO_LARGE) => {
+            return failure(format!("on {receiver}, {COPY_TOO_LARGE}"));
+        }
         AskError::Failed(error) => error.to_string(),
         AskError::Unsent(reason) | AskError::Unknown(reason) => reason,
         AskError::Expired => "it is overloaded".to_owned(),
