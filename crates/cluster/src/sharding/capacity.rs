@@ -203,6 +203,8 @@ mod tests {
         assert_eq!(shard(20, empty), Ok(Vec::new()));
         assert!(shard(11, empty).unwrap_err().contains("its machine lacks 20 MB"));
         assert!(shard(-7, empty).unwrap_err().contains("its machine lacks 60 MB"));
+        let small_machine = NodeCapacity { memory_room_bytes: 36_000_000, ..empty };
+        assert!(shard(20, small_machine).unwrap_err().contains("its machine lacks 10 MB"));
         let cache = NodeCapacity { used_bytes: 70 * MB, ..empty };
         assert!(shard(20, cache).unwrap()[0].starts_with("b would evict about 19 MB"));
         let queue = NodeCapacity { unevictable_bytes: 70 * MB, ..cache };
