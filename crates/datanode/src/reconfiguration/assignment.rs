@@ -267,7 +267,8 @@ pub(crate) fn configure(
     settings::apply_functions(node, view.settings());
     let sharding = Sharding::of(view.settings());
     node.memory.set_modes(sharding);
-    if node.settings.start_version.get().is_none() {
+    // Only keys that were loaded from the disk can be hidden at the start.
+    if node.settings.start_version.get().is_none() && node.slots.keyspace().used_bytes() > 0 {
         node.memory.allow_for_hidden_keys(node.memory.hidden_bytes(sharding));
     }
     let mut changed = before.settings().clone().learn(view.settings());
