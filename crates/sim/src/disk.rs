@@ -27,7 +27,7 @@ pub(crate) struct DiskContent {
     /// The NameNode's options for replicas, which stored settings override.
     options: ClusterPolicy,
     /// How often the content was replaced by an earlier state.
-    restores: u32,
+    pub(crate) restores: u32,
     /// The decisions that a restored backup lacked.
     undone: BTreeSet<(Slot, Epoch)>,
     /// Whether the content was ever replaced by a backup.

@@ -3,6 +3,8 @@
 //!
 //! The checker of the objects covers K2 and the rest of K3. In their histories, only a switch with a flush deletes anything.
 
+use annulet_cluster::coordinator::DurableState;
+use annulet_cluster::sharding::Sharding;
 use annulet_datanode::sim_hooks::ExecutedCommand;
 
 use super::Violations;
@@ -34,9 +36,17 @@ pub(super) fn ran(world: &SimCluster, ran: &ExecutedCommand, violations: &mut Vi
     violations.add(format!("{rule}: at {at:?} {node} {what} of database {db}, in slot {slot}"));
 }
 
-/// Whether no node is in a switch or has a hidden key, not even as a replica. The loss of a commit excuses hidden keys.
+/// Whether no node is in a switch or has a hidden key, not even as a replica. Hidden keys are excused if a commit was lost, or if
+/// the NameNode keeps them because a lost store may have had the commit.
 pub(crate) fn are_switches_complete(world: &SimCluster) -> bool {
-    let may_hide_keys = world.disk.content().modes.lost_at.is_some();
+    let may_hide_keys = {
+        let content = world.disk.content();
+        let keeps = |stored: &DurableState| {
+            !Sharding::of(&stored.settings).discards_hidden_keys(SWITCHED_DATABASE)
+        };
+        content.modes.lost_at.is_some()
+            || content.restores > 0 && content.stored.as_ref().is_some_and(keeps)
+    };
     let processes = world.processes.borrow();
     let mut nodes = processes.values().filter_map(|it| it.inspector.as_ref());
     nodes.all(|node| !node.is_switching() && (may_hide_keys || node.hidden_keys() == 0))

@@ -40,7 +40,7 @@ pub enum AdminError {
     /// A database cannot be switched while the cluster changes, for this reason.
     #[error("the cluster is not settled: {0}; try again when \"annulet status\" shows that it is")]
     NotSettled(String),
-    /// A database cannot be copied into its other mode, because it has keys there that the cluster does not know.
+    /// A database cannot be switched to its other mode, because it has keys there that the cluster does not know.
     #[error(
         "database {db} has {keys} visible keys, and hidden keys in its other mode; follow the warning in \"annulet status\""
     )]

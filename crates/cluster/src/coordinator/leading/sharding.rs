@@ -238,6 +238,10 @@ impl PendingSwitch {
         let ModeSwitch { db, is_sharded, kind } = self.switch;
         let sharding = Sharding::of(&cluster.settings);
         self.check_kept(old_keys)?;
+        // A flush must leave the database empty, and must not delete the hidden keys that the cluster keeps for the operator.
+        if kind == SwitchKind::Flush && new_keys > 0 && !sharding.discards_hidden_keys(db) {
+            return Err(AdminError::KeysInBothModes { db, keys: old_keys });
+        }
         let has_leftovers = new_keys > 0 && !self.state.copies && sharding.discards_hidden_keys(db);
         if has_leftovers && !mutant::is(Mutant::M38) {
             return Err(AdminError::StillDiscarding(db));

@@ -54,7 +54,7 @@ pub(super) fn sharding_notes(cluster: &Cluster, databases: &[DatabaseRow]) -> Ve
     notes
 }
 
-/// Returns a warning for each database that has keys which clients cannot see. This happens only if a committed switch was lost.
+/// Returns a warning for each database that has keys which clients cannot see. This happens only if the store was lost or rolled back during or after a switch.
 pub(super) fn hidden_key_warnings(cluster: &Cluster) -> impl Iterator<Item = String> {
     let sharding = Sharding::of(&cluster.settings);
     let hidden: BTreeSet<u8> =
@@ -62,6 +62,6 @@ pub(super) fn hidden_key_warnings(cluster: &Cluster) -> impl Iterator<Item = Str
     // A node may have counted the keys before the switch that has recovered them.
     hidden.into_iter().filter(move |db| !sharding.discards_hidden_keys(*db)).map(move |db| {
         let command = if sharding.sharded.contains(db) { "unshard" } else { "shard" };
-        format!("database {db} has keys that clients cannot see, because they were written in its other mode; to reach them, back up the visible keys, and run \"annulet {command} {db} --flush\", which deletes only those that are visible now; if the hidden keys turn out to be outdated, flush the database and restore the backup")
+        format!("database {db} has keys that clients cannot see, because they were written in its other mode; to reach them, stop its clients, back up the visible keys, delete those with FLUSHDB, and run \"annulet {command} {db}\"; if the hidden keys turn out to be outdated, flush the database and restore the backup")
     })
 }

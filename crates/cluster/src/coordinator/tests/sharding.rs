@@ -315,9 +315,10 @@ fn status_names_the_switch_that_recovers_hidden_keys() {
     world.processes.values_mut().for_each(|it| it.load.hidden_databases = vec![DB]);
     world.heartbeats();
     let shown = warnings(&mut world);
-    assert!(shown.len() == 1 && shown[0].contains("\"annulet shard 3 --flush\""), "{shown:?}");
+    assert!(shown.len() == 1 && shown[0].contains("\"annulet shard 3\""), "{shown:?}");
     let refusal = AdminError::KeysInBothModes { db: DB, keys: 2 };
-    assert_eq!(switch(&mut world, SHARD, 1, 7), Some(Err(refusal)));
+    assert_eq!(switch(&mut world, SHARD, 1, 7), Some(Err(refusal.clone())));
+    assert_eq!(switch(&mut world, FLUSH, 1, 7), Some(Err(refusal)), "it would leave keys");
     assert!(!discards(&world));
     assert_eq!(switch(&mut world, SHARD, 0, 7), Some(Ok(Some(0))));
     assert_eq!(warnings(&mut world), [""; 0], "the nodes' last measurement is outdated");
