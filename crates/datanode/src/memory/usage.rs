@@ -42,7 +42,7 @@ impl MemoryUsage {
         let _settings = memory.settings.current.lock();
         let usage = Self::of(memory);
         // A node that spills counts the holes that the copy of a database leaves, but must evict no key for them when its disk is full.
-        let has_copy = memory.spill.is_some() && usage.max != memory.configured_max();
+        let has_copy = memory.spill.is_some() && memory.slots.keyspace().copy_bytes() > 0;
         if has_copy { Self { wasted: 0, ..usage } } else { usage }
     }
 
