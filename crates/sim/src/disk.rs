@@ -27,7 +27,7 @@ pub(crate) struct DiskContent {
     /// The NameNode's options for replicas, which stored settings override.
     options: ClusterPolicy,
     /// How often the content was replaced by an earlier state.
-    pub(crate) restores: u32,
+    restores: u32,
     /// The decisions that a restored backup lacked.
     undone: BTreeSet<(Slot, Epoch)>,
     /// Whether the content was ever replaced by a backup.
@@ -66,6 +66,8 @@ pub(crate) struct ModeHistory {
     pub(crate) commits: Vec<Duration>,
     /// When the NameNode first went on without the latest commit, because its store was lost or rolled back.
     pub(crate) lost_at: Option<Duration>,
+    /// Whether the store was lost or rolled back while the database was closed.
+    pub(crate) was_lost_while_closed: bool,
 }
 
 /// One decision about a slot.
@@ -164,6 +166,8 @@ impl DiskContent {
                 self.undone.extend(later.map(|&epoch| (slot, epoch)));
             }
         }
+        self.modes.was_lost_while_closed |=
+            self.stored.as_ref().is_some_and(|it| Sharding::of(&it.settings).closed().is_some());
         self.has_restored_backup |= copy.is_some();
         self.stored = copy;
         self.restores += 1;

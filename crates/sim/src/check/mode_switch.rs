@@ -45,7 +45,7 @@ pub(crate) fn are_switches_complete(world: &SimCluster) -> bool {
             !Sharding::of(&stored.settings).discards_hidden_keys(SWITCHED_DATABASE)
         };
         content.modes.lost_at.is_some()
-            || content.restores > 0 && content.stored.as_ref().is_some_and(keeps)
+            || content.modes.was_lost_while_closed && content.stored.as_ref().is_some_and(keeps)
     };
     let processes = world.processes.borrow();
     let mut nodes = processes.values().filter_map(|it| it.inspector.as_ref());

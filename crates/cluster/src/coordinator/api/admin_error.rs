@@ -42,7 +42,7 @@ pub enum AdminError {
     NotSettled(String),
     /// A database cannot be switched to its other mode, because it has keys there that the cluster does not know.
     #[error(
-        "database {db} has {keys} visible keys, and hidden keys in its other mode; follow the warning in \"annulet status\""
+        "database {db} has {keys} visible keys, and hidden keys in its other mode; follow the warning in \"annulet status\", and do not use --flush"
     )]
     KeysInBothModes {
         /// The number of the database.

@@ -211,6 +211,12 @@ impl PendingSwitch {
         self.bytes_to_copy = members.iter().map(|(id, it)| ((*id).clone(), it.bytes)).collect();
         // Hidden keys that no switch may delete become visible again. That is how an operator recovers them.
         self.state.copies = !members.values().any(|it| it.has_hidden_keys);
+        if !self.state.copies {
+            self.summary.warnings.push(format!(
+                "Database {} has hidden keys from an earlier switch. They become visible, and may be outdated.",
+                self.switch.db
+            ));
+        }
         self.check_kept(self.summary.keys)
     }
 

@@ -320,6 +320,11 @@ fn status_names_the_switch_that_recovers_hidden_keys() {
     assert_eq!(switch(&mut world, SHARD, 1, 7), Some(Err(refusal.clone())));
     assert_eq!(switch(&mut world, FLUSH, 1, 7), Some(Err(refusal)), "it would leave keys");
     assert!(!discards(&world));
+    assert_eq!(request(&mut world, ModeSwitch { kind: SwitchKind::DryRun, ..SHARD }), None);
+    ["a", "b"].into_iter().for_each(|name| report(&mut world, name, 0, 7));
+    let plan = format!("{:?}", world.answers.remove(&RequestId(0)));
+    assert!(plan.contains("They become visible"), "{plan}");
+    world.heartbeats();
     assert_eq!(switch(&mut world, SHARD, 0, 7), Some(Ok(Some(0))));
     assert_eq!(warnings(&mut world), [""; 0], "the nodes' last measurement is outdated");
 }
