@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_net::{clock, process};
 use parking_lot::Mutex;
 
-use super::{Memory, nominal_max, spill};
+use super::{Memory, nominal_max};
 use crate::config::Config;
 use crate::state::buffer_budget::BudgetInputs;
 use crate::state::memory_levels as levels;
@@ -210,9 +210,7 @@ impl Memory {
         let may_waste =
             !self.settings.initial.shares_process && used >= levels::WASTE_MEASURED.of(max);
         let now = if may_waste { now } else { 0 };
-        // The copy of a database is as temporary as a backlog, and leaves the same holes. A node that spills loses no key for them.
-        let has_copy = max != self.configured_max() && !spill::is_active(self);
-        let has_backlogs = self.durability.resync_backlogs.bytes() > 0 || has_copy;
+        let has_backlogs = self.durability.resync_backlogs.bytes() > 0;
         let has_recent_backlogs = resident.has_recent_backlogs(has_backlogs, clock::boot_millis());
         if !has_recent_backlogs && !self.slots.busy.has_temporary_memory() {
             resident.add_sample(resident.waste(now, used, max, process::fragmentation_bytes));

@@ -91,7 +91,7 @@ pub(crate) struct Spill {
     batches: AtomicU64,
     write_credit: Mutex<WriteCredit>,
     /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
-    pub(crate) bytes_at_write_failure: AtomicU64,
+    bytes_at_write_failure: AtomicU64,
     /// The latest error of a write, and its boot time in milliseconds.
     write_error: Mutex<Option<(String, u64)>>,
     /// Whether work has begun to wait for room since the latest batch.

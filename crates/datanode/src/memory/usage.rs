@@ -41,8 +41,8 @@ impl MemoryUsage {
     pub(super) fn for_eviction(memory: &Memory) -> Self {
         let _settings = memory.settings.current.lock();
         let usage = Self::of(memory);
-        // A node that spills counts the holes that the copy of a database leaves, but must evict no key for them when its disk is full.
-        let has_copy = memory.spill.is_some() && memory.slots.keyspace().copy_bytes() > 0;
+        // The copy of a database leaves holes in memory, but only until the switch ends. No key is evicted for them.
+        let has_copy = memory.slots.keyspace().copy_bytes() > 0;
         if has_copy { Self { wasted: 0, ..usage } } else { usage }
     }
 

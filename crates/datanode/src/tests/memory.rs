@@ -63,6 +63,24 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
     tokio::time::timeout(TIMEOUT, evicted).await.expect("the new key is evicted");
 }
 
+#[tokio::test]
+async fn no_key_is_evicted_for_the_holes_of_a_switch() {
+    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let memory = &member.node.memory;
+    let db = Db::default();
+    let mut guard = member.node.slots.keyspace().lock(db.slot_of(b"key"));
+    guard.entries().put(UnixMillis(1), db, b"key", &vec![0; LIMIT as usize * 3 / 4], None);
+    drop(guard);
+    memory.allow_for_hidden_keys(LIMIT / 100);
+    memory.resident.set_wasted(LIMIT / 2);
+    assert!(memory.evict_to_fit(db, None));
+    assert_eq!(stats::get(&memory.evicted), 0);
+
+    memory.allow_for_hidden_keys(0);
+    assert!(memory.evict_to_fit(db, None));
+    assert_eq!(stats::get(&memory.evicted), 1, "the holes count again after the switch");
+}
+
 /// Writes values of 10 kB, as much as twice the limit. Returns how many were refused.
 fn overfill(node: &Node, db: Db) -> usize {
     let is_refused = |number: &u64| {

@@ -2,8 +2,6 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_store::Db;
-
 use super::member::until;
 use super::offload::with_sets_and;
 use super::*;
@@ -33,22 +31,6 @@ async fn a_large_write_waits_for_the_spiller_while_small_ones_run() {
     member.node.memory.set_max(0);
     member.node.slots.changed();
     large.receives(b"+OK\r\n").await;
-}
-
-#[tokio::test]
-async fn a_full_spill_file_makes_no_key_be_evicted_for_the_holes_of_a_switch() {
-    let member = with_stalled_spiller().await;
-    let memory = &member.node.memory;
-    let spill = memory.spill.as_ref().expect("it spills");
-    memory.allow_for_hidden_keys(memory.max() / 100);
-    memory.resident.set_wasted(memory.max() / 4);
-    spill.bytes_at_write_failure.store(0, SeqCst);
-    assert!(memory.evict_to_fit(Db::default(), None));
-    assert_eq!(stats::get(&memory.evicted), 0);
-
-    memory.allow_for_hidden_keys(0);
-    assert!(memory.evict_to_fit(Db::default(), None));
-    assert!(stats::get(&memory.evicted) > 0, "the holes count again after the switch");
 }
 
 #[tokio::test]
