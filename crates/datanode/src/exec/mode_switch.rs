@@ -27,6 +27,8 @@ const PINNED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const REPLICAS_TIMEOUT_MS: u64 = 20_000;
 /// The code of the error with which a node refuses the copy of an attempt that has ended for it.
 pub(crate) const ATTEMPT_ENDED: &str = "ENDED";
+/// The code of the error with which a node refuses a copy because the system would soon kill the process.
+pub(crate) const MEMORY_EXHAUSTED: &str = "EXHAUSTED";
 /// Why a node gives up a copy that needs more memory than was measured.
 pub(crate) const COPY_TOO_LARGE: &str = "the copy has grown beyond the memory of the machine; delete some keys, or restart the node with more memory";
 
@@ -61,7 +63,7 @@ pub(crate) async fn apply_copy(
     }
     spill::until_room_for_import(&node.memory).await;
     if node.memory.has_copy_exhausted_system() {
-        return Err(failed(COPY_TOO_LARGE));
+        return Err(Error::Other(format!("{MEMORY_EXHAUSTED} {COPY_TOO_LARGE}")));
     }
     let mut written = SlotSet::new();
     let mut time_slice = TimeSlice::new();

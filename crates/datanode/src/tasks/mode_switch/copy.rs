@@ -15,7 +15,9 @@ use annulet_ring::{NodeId, Slot};
 use annulet_store::{Db, Effect, ExportProgress, SpilledEntries, translate_effects};
 
 use super::owned_slots;
-use crate::exec::mode_switch::{ATTEMPT_ENDED, COPY_TOO_LARGE, await_replicas, lock_when_free};
+use crate::exec::mode_switch::{
+    ATTEMPT_ENDED, COPY_TOO_LARGE, MEMORY_EXHAUSTED, await_replicas, lock_when_free,
+};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::peer::requests::{ApplyCopy, AskError, DiskRequest, PeerRequest, Peers};
@@ -276,7 +278,7 @@ fn refusal(receiver: &NodeId, error: AskError) -> SwitchStep {
     let reason = match error {
         // Only a FLUSHALL ends an attempt on a node before the NameNode has ended it.
         AskError::Failed(error) if error.code() == ATTEMPT_ENDED => return SwitchStep::Flushed,
-        AskError::Failed(error) if error.to_string().ends_with(COPY_TOO_LARGE) => {
+        AskError::Failed(error) if error.code() == MEMORY_EXHAUSTED => {
             return failure(format!("on {receiver}, {COPY_TOO_LARGE}"));
         }
         AskError::Failed(error) => error.to_string(),
