@@ -69,7 +69,7 @@ pub enum CapacityError {
     Maxmemory(Shortage),
     /// A node could not hold the database in both modes during the switch.
     #[error(
-        "{} needs {} MB for its copy of the database during the switch, and its machine lacks {} MB of memory for that; free memory there, restart the node with more, delete some keys, or use --flush to delete all keys of the database",
+        "{} needs {} MB for its copy of the database during the switch; counting the memory that must stay free, its machine lacks {} MB; free memory there, restart the node with more, delete some keys, or use --flush to delete all keys of the database",
         .0.node, .0.needed_mb, .0.missing_mb
     )]
     Machine(Shortage),
