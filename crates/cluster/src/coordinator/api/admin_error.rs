@@ -40,16 +40,11 @@ pub enum AdminError {
     /// A database cannot be switched while the cluster changes, for this reason.
     #[error("the cluster is not settled: {0}; try again when \"annulet status\" shows that it is")]
     NotSettled(String),
-    /// A database cannot be switched to its other mode, because it has keys there that the cluster does not know.
+    /// This database cannot be switched, because it has hidden keys in its other mode that the cluster keeps for the operator.
     #[error(
-        "database {db} has {keys} visible keys, and hidden keys in its other mode; follow the warning in \"annulet status\", and do not use --flush"
+        "database {0} has keys that clients cannot see; \"annulet status\" says what to do first"
     )]
-    KeysInBothModes {
-        /// The number of the database.
-        db: u8,
-        /// The number of its visible keys.
-        keys: u64,
-    },
+    HiddenKeys(u8),
     /// This database cannot be switched back yet.
     #[error(
         "the keys that database {0} had before its last switch are still being deleted; try again later"
@@ -89,7 +84,7 @@ impl AdminError {
         match self {
             Self::StillDiscarding(_) | Self::FlushedDuringSwitch => "TRYAGAIN",
             Self::NotSettled(_)
-            | Self::KeysInBothModes { .. }
+            | Self::HiddenKeys(_)
             | Self::SwitchInterrupted
             | Self::SwitchCancelled
             | Self::SwitchCapacity(_)

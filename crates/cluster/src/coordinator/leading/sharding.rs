@@ -207,23 +207,24 @@ impl PendingSwitch {
         if self.switch.kind == SwitchKind::Flush {
             return Ok(());
         }
-        self.summary = check_capacity(self.switch, members)?;
-        self.bytes_to_copy = members.iter().map(|(id, it)| ((*id).clone(), it.bytes)).collect();
         // Hidden keys that no switch may delete become visible again. That is how an operator recovers them.
         self.state.copies = !members.values().any(|it| it.has_hidden_keys);
+        self.check_kept(members.values().map(|it| it.keys).fold(0, u64::saturating_add))?;
+        self.summary = check_capacity(self.switch, members)?;
+        self.bytes_to_copy = members.iter().map(|(id, it)| ((*id).clone(), it.bytes)).collect();
         if !self.state.copies {
             self.summary.warnings.push(format!(
                 "Database {} has hidden keys from an earlier switch. They become visible, and may be outdated.",
                 self.switch.db
             ));
         }
-        self.check_kept(self.summary.keys)
+        Ok(())
     }
 
     /// Fails if the switch would lose these visible keys.
     fn check_kept(&self, keys: u64) -> Result<(), AdminError> {
         if keys > 0 && !self.state.copies && self.switch.kind != SwitchKind::Flush {
-            return Err(AdminError::KeysInBothModes { db: self.switch.db, keys });
+            return Err(AdminError::HiddenKeys(self.switch.db));
         }
         Ok(())
     }
@@ -246,7 +247,7 @@ impl PendingSwitch {
         self.check_kept(old_keys)?;
         // A flush must leave the database empty, and must not delete the hidden keys that the cluster keeps for the operator.
         if kind == SwitchKind::Flush && new_keys > 0 && !sharding.discards_hidden_keys(db) {
-            return Err(AdminError::KeysInBothModes { db, keys: old_keys });
+            return Err(AdminError::HiddenKeys(db));
         }
         let has_leftovers = new_keys > 0 && !self.state.copies && sharding.discards_hidden_keys(db);
         if has_leftovers && !mutant::is(Mutant::M38) {

@@ -316,7 +316,7 @@ fn status_names_the_switch_that_recovers_hidden_keys() {
     world.heartbeats();
     let shown = warnings(&mut world);
     assert!(shown.len() == 1 && shown[0].contains("\"annulet shard 3\""), "{shown:?}");
-    let refusal = AdminError::KeysInBothModes { db: DB, keys: 2 };
+    let refusal = AdminError::HiddenKeys(DB);
     assert_eq!(switch(&mut world, SHARD, 1, 7), Some(Err(refusal.clone())));
     assert_eq!(switch(&mut world, FLUSH, 1, 7), Some(Err(refusal)), "it would leave keys");
     assert!(!discards(&world));

@@ -261,9 +261,8 @@ fn a_full_node_has_room_for_writes_before_the_keys_of_the_old_mode_are_deleted()
     assert_ends_with("0,15", keys + 120);
 }
 
-#[test]
-fn a_full_node_evicts_no_key_for_a_copy_that_it_has_to_keep() {
-    let keys = start_full_cache(cluster::with());
+/// Loses the store and a node other than the owner while a switch has closed the database. Returns the owner, which keeps its copy.
+fn lose_store_while_closed() -> Node {
     let (owner, lost) = owner_and_other();
     let mut admin = NAMENODE.connect();
     let trap = Trap::set_after(3, NAMENODE, lost, "CONFIG");
@@ -280,6 +279,30 @@ fn a_full_node_evicts_no_key_for_a_copy_that_it_has_to_keep() {
         NAMENODE.call(["FORGET", &id]).error_code().is_none()
     });
     wait_until("STATUS warns", || cluster::status().to_string().contains("clients cannot see"));
+    owner
+}
+
+#[test]
+fn the_advice_of_status_reveals_a_kept_copy() {
+    let [node, _, _] = cluster::with().start();
+    fill_database(node);
+    let owner = lose_store_while_closed();
+    cluster::settle();
+    for request in ["SHARD 15", "SHARD 15 FLUSH"] {
+        assert_eq!(NAMENODE.call(request).error_code(), Some("ABORTED"));
+    }
+    client(owner).call("DBSIZE").is(KEYS as i64);
+    let copied: usize = cluster::nodes().into_iter().map(|it| inspector(it).hidden_keys()).sum();
+    assert!(copied > KEYS / 2);
+    client(owner).call("FLUSHDB SYNC").ok();
+    NAMENODE.call("SHARD 15").is(0);
+    assert_ends_with("0,15", copied);
+}
+
+#[test]
+fn a_full_node_evicts_no_key_for_a_copy_that_it_has_to_keep() {
+    let keys = start_full_cache(cluster::with());
+    let owner = lose_store_while_closed();
     run_for(Duration::from_secs(2));
     client(owner).call("DBSIZE").is(keys as i64);
     cluster::settle();
