@@ -3,14 +3,17 @@
 //! Entries of all slots are mixed in memory. When a node gives half of its slots away, half of every page is free but
 //! no whole page is, so the system gets nothing back. jemalloc reuses the lowest free address first (as configured in
 //! `.cargo/config.toml`), so allocating every entry again empties the upper pages.
+//!
+//! A slot's metadata and its small table share pages with the entries of their size, so they move too. Otherwise they would keep
+//! those pages resident, and defragmentation would make holes instead of closing them.
 
 use crate::entry::{Entry, Value};
 use crate::slot::Entries;
-use crate::table::DetachedEntries;
 use crate::table::tables::{index_of, parts_of};
+use crate::table::{DetachedEntries, bucket};
 
-/// Larger values have their own pages.
-const PACKED_VALUE_BYTES_MAX: usize = 16 * 1024;
+/// Larger values and tables have their own pages.
+const PACKED_BYTES_MAX: usize = 16 * 1024;
 
 impl Entries<'_> {
     /// Reallocates the small entries in up to `buckets_max` buckets, starting at bucket `from`, which is 0 in the first
@@ -21,13 +24,23 @@ impl Entries<'_> {
     /// calls may be skipped.
     pub fn defrag(&mut self, from: usize, buckets_max: usize) -> (DetachedEntries, Option<usize>) {
         let mut old = DetachedEntries::default();
+        if from == 0 {
+            old.metadata = self.metadata.reallocate_cold();
+            if (1..=PACKED_BYTES_MAX as u64).contains(&bucket::allocated_bytes(self.tables.own)) {
+                let (slot, hash) = (self.slot, self.hash);
+                let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
+                old.rows = bucket::reallocate(self.tables.own, rehash);
+                self.metadata.generation = self.metadata.generation.wrapping_add(1);
+                self.table_address.set(&self.tables);
+            }
+        }
         let (number, first) = parts_of(from);
         let buckets = self.tables.table(number).map_or(0, |table| table.rows.buckets());
         let end = first.saturating_add(buckets_max).min(buckets);
         for bucket in first..end {
             let Some(entry) = self.tables.get_mut(index_of(number, bucket)) else { continue };
             let fresh = match entry.value() {
-                Value::String(value) if value.len() <= PACKED_VALUE_BYTES_MAX => {
+                Value::String(value) if value.len() <= PACKED_BYTES_MAX => {
                     Some(Entry::new(entry.header(), value))
                 }
                 _ => entry.reallocated(entry.expires_at()),

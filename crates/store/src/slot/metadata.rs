@@ -488,6 +488,13 @@ impl SlotMetadata {
         }
     }
 
+    /// Moves the rarely used state to a new allocation. Returns the old allocation, which is empty.
+    pub(crate) fn reallocate_cold(&mut self) -> Option<Box<dyn Send + Sync>> {
+        let mut old = self.cold.take()?;
+        self.cold = Some(Box::new(std::mem::take(&mut *old)));
+        Some(old)
+    }
+
     fn drop_cold_if_unused(&mut self) {
         let none = [KeyCounts::default(); ALL_DATABASES as usize - 1];
         let is_unused = |cold: &ColdMetadata| {

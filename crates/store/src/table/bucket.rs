@@ -90,6 +90,17 @@ pub(crate) fn shrink_if_sparse(rows: &mut EntryTable, rehash: impl Fn(&Entry) ->
     is_sparse
 }
 
+/// Moves the entries into a new table of the same size, which makes all bucket indices invalid. Returns the empty old table.
+pub(crate) fn reallocate(rows: &mut EntryTable, rehash: impl Fn(&Entry) -> u64) -> EntryTable {
+    // hashbrown fills seven eighths of the buckets, and all but one in a small table.
+    let capacity = rows.buckets() - rows.buckets().div_ceil(8);
+    let mut old = std::mem::replace(rows, EntryTable::with_capacity(capacity));
+    for (entry, _) in old.drain() {
+        insert(rows, rehash(&entry), entry, &rehash);
+    }
+    old
+}
+
 /// Returns the bytes that the table's allocation takes.
 pub(crate) fn allocated_bytes(rows: &EntryTable) -> u64 {
     let (_, layout) = rows.allocation_info();

@@ -18,6 +18,8 @@ pub struct DetachedEntries {
     /// Memory of the entries in `rows` and `directory`.
     pub(crate) bytes_in_tables: u64,
     pub(crate) entries: Vec<Entry>,
+    /// The allocation that the slot's metadata had before it was defragmented.
+    pub(crate) metadata: Option<Box<dyn Send + Sync>>,
 }
 
 /// Memory of large entries that a guard keeps until its slot is unlocked; further ones are freed at once. A script may replace
@@ -44,7 +46,13 @@ impl Garbage {
 
 impl DetachedEntries {
     pub(crate) fn of(entries: Vec<Entry>) -> DetachedEntries {
-        DetachedEntries { rows: EntryTable::new(), directory: None, bytes_in_tables: 0, entries }
+        DetachedEntries {
+            rows: EntryTable::new(),
+            directory: None,
+            bytes_in_tables: 0,
+            entries,
+            metadata: None,
+        }
     }
 
     /// Returns the number of entries.

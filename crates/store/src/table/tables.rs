@@ -261,6 +261,7 @@ impl Tables<'_> {
             directory: self.directory.take(),
             bytes_in_tables,
             entries: Vec::new(),
+            metadata: None,
         }
     }
 

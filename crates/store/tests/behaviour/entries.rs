@@ -327,6 +327,11 @@ fn defragmentation_changes_nothing_that_can_be_seen() {
     assert!(packed > 100 && calls == 1024_usize.div_ceil(100), "{packed} in {calls} calls");
     assert_eq!(contents(&entries), before);
     assert_eq!(entries.unsent_bytes(), 0);
+    for number in 0..500 {
+        let db = db(number as u8 % 16);
+        assert!(entries.peek(DAWN, db, &key(number)).is_some(), "the new table finds every key");
+        assert_eq!(entries.len(db), (500 - number % 16).div_ceil(16));
+    }
 }
 
 #[test]
