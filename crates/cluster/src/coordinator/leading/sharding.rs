@@ -214,7 +214,7 @@ impl PendingSwitch {
         self.bytes_to_copy = members.iter().map(|(id, it)| ((*id).clone(), it.bytes)).collect();
         if !self.state.copies {
             self.summary.warnings.push(format!(
-                "Database {} has hidden keys from an earlier switch. They become visible, and may be outdated.",
+                "Database {} has hidden keys from an earlier switch. They become visible, and may be outdated or incomplete.",
                 self.switch.db
             ));
         }
