@@ -6,10 +6,9 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::{MergePolicy, Run, load_too_large};
+use annulet_commands::{MergePolicy, Mode, Run, load_too_large};
 use annulet_net::LogRateLimiter;
 use annulet_resp::{Error, Reply, reply_too_large};
-use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::merge::MergedReply;
@@ -167,8 +166,11 @@ pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
 ) -> Result<(), Error> {
-    if !shared.redirects(split.head.db) {
+    if shared.mode != Mode::Cluster {
         return Ok(());
+    }
+    if split.head.db.is_unsharded() {
+        return forward::check_hash_slot(shared, split.head.spec, split.args);
     }
     let mut pause = TimeSlice::new();
     let slot = split.slot(0);
@@ -180,8 +182,7 @@ pub(crate) async fn check_slot(
         pause.step().await;
     }
     match forward::address(shared, slot) {
-        // The client routes by the hash slot of the key, also in an unsharded database.
-        Some(address) => Err(Error::Moved { slot: Slot::of_key(split.key(0)).get(), address }),
+        Some(address) => Err(Error::Moved { slot: slot.get(), address }),
         None => Ok(()),
     }
 }

@@ -8,8 +8,9 @@
 use std::rc::Rc;
 
 use annulet_cluster::slot::SlotState;
+use annulet_commands::Spec;
 use annulet_net::clock;
-use annulet_resp::{Error, Progress, RequestParser};
+use annulet_resp::{Args, Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
@@ -207,10 +208,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 WaitReason::AwaitingCommit
             }
             Err(NotRun::NotOwner) if redirects => match address(shared, slot) {
-                Some(address) => {
-                    let slot = cluster_slot(command).unwrap_or(slot);
-                    return fail(&Error::Moved { slot: slot.get(), address });
-                }
+                Some(address) => return fail(&Error::Moved { slot: slot.get(), address }),
                 None => WaitReason::NoOwner,
             },
             Err(NotRun::NotOwner) => {
@@ -274,13 +272,24 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
-/// Returns the slot by which a cluster client routes a command: the hash slot of its first key, also in an unsharded database. `-MOVED`
-/// has to name this slot, because some clients correct only the named slot in their map before they send the command again.
-fn cluster_slot(command: &PendingCommand) -> Option<Slot> {
-    let mut parser = RequestParser::new(LIMITS);
-    parser.parse(&command.request).ok()?;
-    let args = parser.args(&command.request);
-    command.head.spec.keys.positions(args).next().map(|at| Slot::of_key(args.at(at)))
+/// Checks a cluster client's command for an unsharded database. Any node serves such a command, except a draining node that has
+/// given away the hash slot of the first key, by which the client chooses the node.
+///
+/// The redirect makes clients leave the node slot by slot, as in a sharded database. Otherwise they would use it until it
+/// vanishes from their map, and node-redis then drops the commands that it has sent there.
+///
+/// # Errors
+/// `-MOVED`.
+#[inline(never)]
+pub(super) fn check_hash_slot(
+    shared: &ConnectionState,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let is_draining = shared.node.topology.is_draining();
+    let Some(first) = spec.keys.first(args).filter(|_| is_draining) else { return Ok(()) };
+    let slot = Slot::of_key(args.at(first));
+    address(shared, slot).map_or(Ok(()), |address| Err(Error::Moved { slot: slot.get(), address }))
 }
 
 /// Returns the reason to report when a command has timed out before it could be forwarded, because the slot's owner had not answered

@@ -40,6 +40,12 @@ pub(crate) fn run_or_queue(
     {
         return connection.reply_error(Some(spec), &Error::CrossSlot { db: db.number() });
     }
+    if connection.shared.mode == Mode::Cluster
+        && db.is_unsharded()
+        && let Err(moved) = forward::check_hash_slot(&connection.shared, spec, args)
+    {
+        return connection.reply_error(Some(spec), &moved);
+    }
     if !request.is_remote && !connection.shared.has_queued(slots) {
         let call = Call {
             spec,
