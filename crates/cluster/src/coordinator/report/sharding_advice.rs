@@ -62,6 +62,6 @@ pub(super) fn hidden_key_warnings(cluster: &Cluster) -> impl Iterator<Item = Str
     // A node may have counted the keys before the switch that has recovered them.
     hidden.into_iter().filter(move |db| !sharding.discards_hidden_keys(*db)).map(move |db| {
         let command = if sharding.sharded.contains(db) { "unshard" } else { "shard" };
-        format!("database {db} has keys that clients cannot see, because they were written in its other mode; to reach them, stop its clients, and run \"annulet backup FILE --db {db}\", \"redis-cli -n {db} flushdb\" and \"annulet {command} {db}\"; if they turn out to be outdated or incomplete, run \"annulet restore FILE --db {db} --flush\"")
+        format!("database {db} has keys that clients cannot see, because they were written in its other mode; to reach them, stop its clients, and run \"annulet backup FILE --db {db}\", \"redis-cli -h NODE -p 7001 -n {db} flushdb\" and \"annulet {command} {db}\"; if they turn out to be outdated or incomplete, run \"annulet restore FILE --db {db} --flush\"")
     })
 }
