@@ -27,7 +27,8 @@ impl Entries<'_> {
         if from == 0 {
             old.metadata = self.metadata.reallocate_cold();
             if (1..=PACKED_BYTES_MAX as u64).contains(&bucket::allocated_bytes(self.tables.own)) {
-                let (slot, hash) = (self.slot, self.hash);
+                let slot = self.slot;
+                let hash = self.hash;
                 let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
                 old.rows = bucket::reallocate(self.tables.own, rehash);
                 self.metadata.generation = self.metadata.generation.wrapping_add(1);
