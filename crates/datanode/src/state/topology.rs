@@ -26,7 +26,8 @@ pub(crate) struct LocalTopology {
     summary: Mutex<(Weak<View>, Arc<TopologySummary>)>,
     /// One bit for each slot: see [`Self::is_remote`].
     remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
-    is_draining: AtomicBool,
+    has_slots: AtomicBool,
+    is_leaving: AtomicBool,
     /// This lock is held while a configuration is applied, so that only one thread changes the topology at a time.
     pub(crate) configuring: Mutex<()>,
 }
@@ -41,7 +42,8 @@ impl LocalTopology {
             view: ArcSwap::from_pointee(View::default()),
             summary: Mutex::default(),
             remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
-            is_draining: AtomicBool::new(false),
+            has_slots: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             configuring: Mutex::new(()),
         }
     }
@@ -96,15 +98,21 @@ impl LocalTopology {
 
     /// Replaces the topology by which requests are routed. The caller holds [`Self::configuring`].
     pub(crate) fn set_view(&self, view: View) {
-        let state = view.member(&self.me().id).map(|it| it.state);
+        let me = view.member(&self.me().id);
+        let is_leaving = me.is_some_and(|it| it.state == MemberState::Draining || it.is_restarting);
         self.view.store(Arc::new(view));
-        let stays = matches!(state, Some(MemberState::Joining | MemberState::Active));
-        self.is_draining.store(!stays, Relaxed);
+        self.has_slots.store(Slot::all().any(|slot| !self.is_remote(slot)), Relaxed);
+        self.is_leaving.store(is_leaving, Relaxed);
     }
 
-    /// Returns whether this node gives its slots away or has done so, by its view.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.is_draining.load(Relaxed)
+    /// Returns whether this node owns any slot, by its view.
+    pub(crate) fn has_slots(&self) -> bool {
+        self.has_slots.load(Relaxed)
+    }
+
+    /// Returns whether this node gives its slots away for a drain or a restart, by its view.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Relaxed)
     }
 
     /// Returns whether another node owns the slot in the latest topology that this node has applied to that slot. Takes no lock, so

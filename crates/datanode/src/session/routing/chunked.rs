@@ -161,7 +161,8 @@ fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> R
 }
 
 /// Checks the keys of a client that uses the Redis Cluster protocol. Returns `-CROSSSLOT` if the keys are in several slots, and
-/// `-MOVED` if another node owns their slot. For all other clients, any keys are accepted.
+/// `-MOVED` if another node owns their slot. An unsharded database follows [`forward::check_hash_slot`] instead. For all other
+/// clients, any keys are accepted.
 pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,

@@ -8,7 +8,7 @@
 use std::rc::Rc;
 
 use annulet_cluster::slot::SlotState;
-use annulet_commands::Spec;
+use annulet_commands::{Group, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Progress, RequestParser};
 use annulet_ring::Slot;
@@ -272,11 +272,11 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
-/// Checks a cluster client's command for an unsharded database. Any node serves such a command, except a draining node that has
-/// given away the hash slot of the first key, by which the client chooses the node.
+/// Checks a cluster client's command for an unsharded database. Any node that stays in the client's map of slots serves such a command.
+/// Other nodes redirect it to the owner of the first key's hash slot, which makes the client reload its map.
 ///
-/// The redirect makes clients leave the node slot by slot, as in a sharded database. Otherwise they would use it until it
-/// vanishes from their map, and node-redis then drops the commands that it has sent there.
+/// A leaving node begins with that while it still has slots. node-redis drops its unanswered commands when a node vanishes from its
+/// map, so the client should hardly use the node by then.
 ///
 /// # Errors
 /// `-MOVED`.
@@ -286,8 +286,11 @@ pub(super) fn check_hash_slot(
     spec: &Spec,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    let is_draining = shared.node.topology.is_draining();
-    let Some(first) = spec.keys.first(args).filter(|_| is_draining) else { return Ok(()) };
+    let topology = &shared.node.topology;
+    // WATCH and EXEC may have different first keys. If only WATCH were redirected, EXEC would run without its protection.
+    let redirects =
+        !topology.has_slots() || topology.is_leaving() && spec.group != Group::Transactions;
+    let Some(first) = spec.keys.first(args).filter(|_| redirects) else { return Ok(()) };
     let slot = Slot::of_key(args.at(first));
     address(shared, slot).map_or(Ok(()), |address| Err(Error::Moved { slot: slot.get(), address }))
 }

@@ -129,7 +129,9 @@ fn a_draining_node_redirects_cluster_clients_before_it_has_lost_its_last_slot() 
     wait_until("the node redirects", || {
         client.call(["GET", &other.key()]).error_code() == Some("MOVED")
     });
-    client.call(["WATCH", &other.key()]).fails("MOVED");
+    client.call(["WATCH", &other.key()]).ok();
+    client.multi([["GET", &other.key()]]);
+    client.call("EXEC").item(0).is("v");
     client.call(["MGET", &leaver.key(), &other.key()]).item(1).is("v");
     leaver.call(["GET", &other.key()]).is("v");
 }
