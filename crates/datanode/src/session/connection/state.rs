@@ -180,10 +180,11 @@ impl ConnectionState {
 
     /// Returns whether a command for another node gets `-MOVED` instead of being forwarded.
     ///
-    /// A cluster client chooses the node by the key, so its commands for an unsharded database have to be forwarded.
+    /// A cluster client chooses the node by the key, so its commands for an unsharded database have to be forwarded. A node without slots
+    /// redirects them too. That makes the client reload its map of slots, and leave the node before a drain ends.
     #[inline]
     pub(crate) fn redirects(&self, db: Db) -> bool {
-        self.mode == Mode::Cluster && !db.is_unsharded()
+        self.mode == Mode::Cluster && (!db.is_unsharded() || !self.node.topology.has_slots())
     }
 
     /// Records the sequence number of a pub/sub message that the client has published, so that its next command can wait until the

@@ -6,9 +6,10 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::{MergePolicy, Mode, Run, load_too_large};
+use annulet_commands::{MergePolicy, Run, load_too_large};
 use annulet_net::LogRateLimiter;
 use annulet_resp::{Error, Reply, reply_too_large};
+use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::merge::MergedReply;
@@ -161,17 +162,13 @@ fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> R
 }
 
 /// Checks the keys of a client that uses the Redis Cluster protocol. Returns `-CROSSSLOT` if the keys are in several slots, and
-/// `-MOVED` if another node owns their slot. An unsharded database follows [`forward::check_hash_slot`] instead. For all other
-/// clients, any keys are accepted.
+/// `-MOVED` if another node owns their slot. For all other clients, any keys are accepted.
 pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
 ) -> Result<(), Error> {
-    if shared.mode != Mode::Cluster {
+    if !shared.redirects(split.head.db) {
         return Ok(());
-    }
-    if split.head.db.is_unsharded() {
-        return forward::check_hash_slot(shared, split.head.spec, split.args);
     }
     let mut pause = TimeSlice::new();
     let slot = split.slot(0);
@@ -183,7 +180,8 @@ pub(crate) async fn check_slot(
         pause.step().await;
     }
     match forward::address(shared, slot) {
-        Some(address) => Err(Error::Moved { slot: slot.get(), address }),
+        // The client routes by the hash slot of the key, also in an unsharded database.
+        Some(address) => Err(Error::Moved { slot: Slot::of_key(split.key(0)).get(), address }),
         None => Ok(()),
     }
 }

@@ -8,9 +8,8 @@
 use std::rc::Rc;
 
 use annulet_cluster::slot::SlotState;
-use annulet_commands::{Group, Spec};
 use annulet_net::clock;
-use annulet_resp::{Args, Error, Progress, RequestParser};
+use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
@@ -208,7 +207,10 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 WaitReason::AwaitingCommit
             }
             Err(NotRun::NotOwner) if redirects => match address(shared, slot) {
-                Some(address) => return fail(&Error::Moved { slot: slot.get(), address }),
+                Some(address) => {
+                    let slot = cluster_slot(command).unwrap_or(slot);
+                    return fail(&Error::Moved { slot: slot.get(), address });
+                }
                 None => WaitReason::NoOwner,
             },
             Err(NotRun::NotOwner) => {
@@ -272,27 +274,13 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
-/// Checks a cluster client's command for an unsharded database. Any node that stays in the client's map of slots serves such a command.
-/// Other nodes redirect it to the owner of the first key's hash slot, which makes the client reload its map.
-///
-/// A leaving node begins with that while it still has slots. node-redis drops its unanswered commands when a node vanishes from its
-/// map, so the client should hardly use the node by then.
-///
-/// # Errors
-/// `-MOVED`.
-#[inline(never)]
-pub(super) fn check_hash_slot(
-    shared: &ConnectionState,
-    spec: &Spec,
-    args: Args<'_>,
-) -> Result<(), Error> {
-    let topology = &shared.node.topology;
-    // WATCH and EXEC may have different first keys. If only WATCH were redirected, EXEC would run without its protection.
-    let redirects =
-        !topology.has_slots() || topology.is_leaving() && spec.group != Group::Transactions;
-    let Some(first) = spec.keys.first(args).filter(|_| redirects) else { return Ok(()) };
-    let slot = Slot::of_key(args.at(first));
-    address(shared, slot).map_or(Ok(()), |address| Err(Error::Moved { slot: slot.get(), address }))
+/// Returns the slot by which a cluster client routes a command: the hash slot of its first key, also in an unsharded database. `-MOVED`
+/// has to name this slot, because some clients correct only the named slot in their map before they send the command again.
+fn cluster_slot(command: &PendingCommand) -> Option<Slot> {
+    let mut parser = RequestParser::new(LIMITS);
+    parser.parse(&command.request).ok()?;
+    let args = parser.args(&command.request);
+    command.head.spec.keys.positions(args).next().map(|at| Slot::of_key(args.at(at)))
 }
 
 /// Returns the reason to report when a command has timed out before it could be forwarded, because the slot's owner had not answered

@@ -130,6 +130,7 @@ fn a_draining_node_redirects_cluster_clients_before_it_has_lost_its_last_slot() 
         client.call(["GET", &other.key()]).error_code() == Some("MOVED")
     });
     client.call(["WATCH", &other.key()]).ok();
+    client.call(["GET", &other.key()]).is("v");
     client.multi([["GET", &other.key()]]);
     client.call("EXEC").item(0).is("v");
     client.call(["MGET", &leaver.key(), &other.key()]).item(1).is("v");
