@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
-use annulet_cluster::message::{ClusterId, MemberState};
+use annulet_cluster::message::ClusterId;
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::view::View;
 use annulet_net::{random, secret};
@@ -27,7 +27,6 @@ pub(crate) struct LocalTopology {
     /// One bit for each slot: see [`Self::is_remote`].
     remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
     has_slots: AtomicBool,
-    is_leaving: AtomicBool,
     /// This lock is held while a configuration is applied, so that only one thread changes the topology at a time.
     pub(crate) configuring: Mutex<()>,
 }
@@ -43,7 +42,6 @@ impl LocalTopology {
             summary: Mutex::default(),
             remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
             has_slots: AtomicBool::new(false),
-            is_leaving: AtomicBool::new(false),
             configuring: Mutex::new(()),
         }
     }
@@ -98,21 +96,13 @@ impl LocalTopology {
 
     /// Replaces the topology by which requests are routed. The caller holds [`Self::configuring`].
     pub(crate) fn set_view(&self, view: View) {
-        let me = view.member(&self.me().id);
-        let is_leaving = me.is_some_and(|it| it.state == MemberState::Draining || it.is_restarting);
         self.view.store(Arc::new(view));
         self.has_slots.store(Slot::all().any(|slot| !self.is_remote(slot)), Relaxed);
-        self.is_leaving.store(is_leaving, Relaxed);
     }
 
     /// Returns whether this node owns any slot, by its view.
     pub(crate) fn has_slots(&self) -> bool {
         self.has_slots.load(Relaxed)
-    }
-
-    /// Returns whether this node gives its slots away for a drain or a restart, by its view.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Relaxed)
     }
 
     /// Returns whether another node owns the slot in the latest topology that this node has applied to that slot. Takes no lock, so

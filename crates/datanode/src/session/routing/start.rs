@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Flags, Group, Mode, Run, Spec};
+use annulet_commands::{Flags, Mode, Run, Spec};
 use annulet_net::clock;
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
@@ -39,12 +39,6 @@ pub(crate) fn run_or_queue(
         && (!matches!(spec.run, Run::Split { .. }) || connection.shared.mode == Mode::Cluster)
     {
         return connection.reply_error(Some(spec), &Error::CrossSlot { db: db.number() });
-    }
-    if connection.shared.mode == Mode::Cluster
-        && db.is_unsharded()
-        && let Some(moved) = early_redirect(&connection.shared, request)
-    {
-        return connection.reply_error(Some(spec), &moved);
     }
     if !request.is_remote && !connection.shared.has_queued(slots) {
         let call = Call {
@@ -91,23 +85,6 @@ pub(crate) fn run_or_queue(
         return;
     }
     queue(&connection.shared, slots, request);
-}
-
-/// Returns `-MOVED` for a cluster client's command in an unsharded database, if this node is leaving and has given away the hash slot
-/// of the first key.
-///
-/// A node [redirects](ConnectionState::redirects) all such commands once it has no slots, but that is late for node-redis. That client
-/// drops its unanswered commands when a node vanishes from its map, so it should hardly use the node by then.
-#[inline(never)]
-fn early_redirect(shared: &ConnectionState, request: &Request<'_>) -> Option<Error> {
-    let Request { spec, args, .. } = *request;
-    // A client that follows a redirect in the middle of a transaction may go on without its WATCH.
-    let is_in_transaction = spec.group == Group::Transactions || shared.watched.borrow().is_some();
-    if !shared.node.topology.is_leaving() || is_in_transaction {
-        return None;
-    }
-    let slot = Slot::of_key(args.at(spec.keys.first(args)?));
-    Some(Error::Moved { slot: slot.get(), address: forward::address(shared, slot)? })
 }
 
 /// Returns the credit in bytes for a command whose reply goes straight to the socket.

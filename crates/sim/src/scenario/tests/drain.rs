@@ -115,24 +115,3 @@ fn ten_joins_and_drains_in_a_row_overlap_and_no_client_notices() {
         assert_holds(node, &keys);
     }
 }
-
-#[test]
-fn a_draining_node_redirects_cluster_clients_before_it_has_lost_its_last_slot() {
-    let [_, _] = cluster::with().sharded_databases("none").start();
-    let leaver = cluster::database_owner(0);
-    let other = cluster::nodes().into_iter().find(|it| *it != leaver).expect("two nodes run");
-    let mut client = leaver.connect_to(Port::Cluster);
-    client.call(["SET", &other.key(), "v"]).ok();
-    // No slot can move.
-    leaver.partition_from(other);
-    leaver.begin_drain();
-    wait_until("the node redirects", || {
-        client.call(["GET", &other.key()]).error_code() == Some("MOVED")
-    });
-    client.call(["WATCH", &other.key()]).ok();
-    client.call(["GET", &other.key()]).is("v");
-    client.multi([["GET", &other.key()]]);
-    client.call("EXEC").item(0).is("v");
-    client.call(["MGET", &leaver.key(), &other.key()]).item(1).is("v");
-    leaver.call(["GET", &other.key()]).is("v");
-}
