@@ -59,6 +59,9 @@ pub struct Load {
     /// The node's wall clock, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unix_ms: Option<u64>,
+    /// When the node's TLS certificate expires, in seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_expires_at_s: Option<u64>,
     /// The stalls of the node's disk, workers and process.
     pub health: HealthReport,
     /// The unsharded databases that the node serves, empty ones too.

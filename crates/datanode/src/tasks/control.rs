@@ -506,6 +506,7 @@ impl ControlLink<'_> {
             spill: memory::spill::heartbeat_stats(&node.memory),
             unreachable: node.network.unreachable.ids(&node.topology.view()),
             unix_ms: Some(clock::unix_millis()),
+            certificate_expires_at_s: node.network.tls.expires_at_s(),
             health: *node.lifecycle.health.report.lock(),
             is_full: database_sizes::is_full(&node.memory, &databases),
             databases,

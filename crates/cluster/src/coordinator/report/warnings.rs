@@ -14,6 +14,8 @@ use crate::message::{HealthProblem, RecentErrors};
 
 /// A warning lists the nodes with the most common value of a setting only if they are at most this many.
 const LISTED_MAJORITY_MAX: usize = 3;
+/// The status warns when a TLS certificate has fewer days left than this.
+const CERTIFICATE_DAYS_MIN: u64 = 60;
 
 /// Returns warnings about members that are full, refuse commands, or run different releases.
 pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<String> {
@@ -22,6 +24,7 @@ pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<Stri
     warnings.extend(settings_warnings(cluster));
     warnings.extend(health_warnings(cluster));
     warnings.extend(clock_warnings(cluster));
+    warnings.extend(cluster.members.values().filter_map(certificate_warning));
     warnings.extend(refusals.warnings(cluster.last_tick_ms));
     warnings.extend(hidden_key_warnings(cluster));
     warnings.extend(sharding_warnings(cluster));
@@ -44,6 +47,21 @@ pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<Stri
         }
     }
     warnings
+}
+
+/// Returns a warning if the member's TLS certificate expires soon, by the member's own clock.
+fn certificate_warning(member: &Member) -> Option<String> {
+    let left_s = member.load.certificate_expires_at_s?.checked_sub(member.load.unix_ms? / 1000);
+    let when = match left_s.map(|seconds| seconds / 86_400) {
+        None => "has expired".to_owned(),
+        Some(0..=1) => "expires within two days".to_owned(),
+        Some(days @ ..CERTIFICATE_DAYS_MIN) => format!("expires in {days} days"),
+        Some(_) => return None,
+    };
+    Some(format!(
+        "the TLS certificate of {} {when}; replace it, which needs no restart (\"annulet renew\" renews a certificate of \"annulet init\")",
+        member.node().id
+    ))
 }
 
 /// Returns a warning if the cluster has too few nodes for its number of replicas.

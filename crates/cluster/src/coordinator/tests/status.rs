@@ -350,3 +350,23 @@ fn a_restarted_name_node_does_not_take_missing_counts_for_zero() {
     assert_eq!((status.keys, nodes[0].counted_keys()), (None, None));
     assert!(status.databases.iter().all(|it| it.is_uncounted));
 }
+
+#[test]
+fn the_status_warns_before_a_certificate_expires() {
+    let mut world = TestCluster::of(&["a"]);
+    let cases =
+        [(61, None), (30, Some("in 30 days")), (1, Some("two days")), (-1, Some("expired"))];
+    for (days, expected) in cases {
+        let now_s = wall_time(world.now_ms, 0) / 1000;
+        world.process("a").load.certificate_expires_at_s =
+            now_s.checked_add_signed(days * 86_400 + 3600);
+        world.run(1000);
+        let warnings = world.status().warnings;
+        let warning = warnings.iter().find(|it| it.starts_with("the TLS certificate of a "));
+        assert_eq!(warning.is_some(), expected.is_some(), "{days} days: {warnings:?}");
+        assert!(
+            warning.zip(expected).is_none_or(|(text, part)| text.contains(part)),
+            "{warning:?}"
+        );
+    }
+}
