@@ -110,6 +110,7 @@ impl Coordinator {
         }
         if !phase.is_rebuilding() {
             sharding::log_ignored_modes(&mut cluster);
+            failure_detector::suspect_former_leaders_machine(&mut cluster, now_ms);
         }
         Self {
             cluster,

@@ -61,6 +61,8 @@ pub(crate) struct ElectionState {
     lists_standbys: bool,
     /// Whether the leader's address is this NameNode's. The leader may be this NameNode's previous process, until its lease expires.
     pub(crate) is_own_address_first: bool,
+    /// The address of the latest leader that was another NameNode.
+    pub(crate) former_leader: Option<String>,
     /// This NameNode's term, if it was the leader at the last successful poll.
     pub(crate) elected: Option<Term>,
     /// The boot time in milliseconds until which this NameNode's lease lasts for certain. A stand-by in Kubernetes has no
@@ -249,6 +251,9 @@ impl Candidate {
         self.state.send_modify(|state| {
             state.lease_until_ms = lease_until_ms;
             state.is_own_address_first = namenodes.first() == Some(&self.address);
+            if !state.is_own_address_first {
+                state.former_leader = namenodes.first().cloned().or(state.former_leader.take());
+            }
             state.namenodes = namenodes;
             state.elected = elected;
             // Without a version so far, the shared store is empty.

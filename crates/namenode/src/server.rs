@@ -315,7 +315,8 @@ async fn lead_when_elected(
     loop {
         let term = election.won().await;
         let start_version = election.state.borrow().start_version.unwrap_or_default();
-        let options = Options { start_version, ..options.clone() };
+        let former_leader = election.state.borrow().former_leader.clone();
+        let options = Options { start_version, former_leader, ..options.clone() };
         let lead = async {
             let mut leader =
                 Leader::start(options, election.store(term), shared.tls.clone()).await?;

@@ -38,6 +38,8 @@ pub struct Options {
     pub explicit_settings: Vec<String>,
     /// The version of the store when this process started as a stand-by; `u64::MAX` if it leads from its start.
     pub start_version: u64,
+    /// The address of the NameNode from which this one has taken over, if there is one.
+    pub former_leader: Option<String>,
     /// The sharded databases of a new cluster. An existing cluster keeps its own.
     pub sharded_databases: ShardedDatabases,
     /// Whether other machines can reach the NameNode. Then an empty store may be that of a machine that was set up again.
@@ -57,6 +59,7 @@ impl Default for Options {
             replication: ClusterPolicy::default(),
             explicit_settings: Vec::new(),
             start_version: u64::MAX,
+            former_leader: None,
             sharded_databases: ShardedDatabases::default(),
             is_on_network: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use annulet_ring::{NodeId, NodeRef};
 
-use crate::coordinator::api::{Effect, GRACE_MS, LinkId, ProbeId, ProbeOutcome};
+use crate::coordinator::api::{Effect, GRACE_MS, LinkId, ProbeId, ProbeOutcome, host_of};
 use crate::coordinator::state::{Cluster, HealthCheck};
+use crate::policy::ReplicationMode;
 
 /// A linked member without a heartbeat for this long is suspected, or earlier with a short node timeout.
 pub const SILENCE_MS: u64 = 1000;
@@ -64,6 +65,23 @@ pub(crate) fn lose_link(
 fn silence_ms(cluster: &Cluster) -> u64 {
     let before_probes = cluster.policy().node_timeout_ms.saturating_sub(PROBING_MS_MIN);
     before_probes.max(2 * cluster.options.heartbeat_ms).min(SILENCE_MS)
+}
+
+/// Probes the members on the former leader's machine at once, because a takeover often means that this machine is lost.
+///
+/// A member that runs answers the probes, and stays. Without synchronous replicas a wrong verdict would lose writes, so all members
+/// then get the usual time to connect.
+pub(crate) fn suspect_former_leaders_machine(cluster: &mut Cluster, now_ms: u64) {
+    let policy = cluster.policy();
+    let Some(former_leader) = &cluster.options.former_leader else { return };
+    if policy.replicas == 0 || policy.mode != ReplicationMode::Sync {
+        return;
+    }
+    for member in cluster.members.values_mut() {
+        if host_of(&member.info.addresses.peer) == host_of(former_leader) {
+            member.trusted_until_ms = now_ms;
+        }
+    }
 }
 
 /// Starts health checks of silent members, and sends the probes that are due.

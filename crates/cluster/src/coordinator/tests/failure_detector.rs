@@ -244,3 +244,19 @@ fn the_node_timeout_says_how_long_silence_lasts_and_a_closed_port_counts_at_once
         assert_eq!(world.state("b"), None, "{node_timeout_ms}");
     }
 }
+
+#[test]
+fn after_a_takeover_only_the_former_leaders_machine_gets_no_time_to_connect() {
+    // The number of replicas, the node that has stopped, and whether it is declared dead before the usual time.
+    for (replicas, stopped, is_dead) in [(1, "a", true), (1, "b", false), (0, "a", false)] {
+        let mut world = TestCluster::replicated(&["a", "b", "c"], replicas);
+        let peer = world.registration("a").addresses.peer;
+        world.options.former_leader = Some(format!("{}:7000", api::host_of(&peer)));
+        world.process(stopped).running = false;
+        world.restart_name_node();
+        world.reconnect_all();
+        world.run(GRACE_MS - 500);
+        let members = world.coordinator.cluster.members.len();
+        assert_eq!(members, 3 - usize::from(is_dead), "{stopped} with {replicas} replicas");
+    }
+}
