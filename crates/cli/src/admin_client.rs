@@ -1,6 +1,7 @@
 //! Sends requests to the NameNode, with clear errors when it does not answer.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, ServerError, Value};
@@ -9,8 +10,10 @@ use annulet_net::{clock, leader};
 use serde::de::DeserializeOwned;
 
 use crate::args::{AdminArgs, WatchArgs};
+use crate::config::DEFAULT_PATH;
 use crate::error::{CliError, CliResult};
 use crate::secret;
+use crate::supervisor::machine_state;
 
 /// Timeout for opening a connection; longer than a change of leader with the default lease.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +41,7 @@ impl AdminClient {
     /// # Errors
     /// When no connection can be opened, or one side does not know the secret; the text says what to do.
     pub(crate) async fn connect(args: &AdminArgs) -> CliResult<Self> {
-        let address = &args.namenode;
+        let address = args.namenode();
         let secret = secret::for_admin_command(args.secret_file.as_deref())?;
         let connection = connect_to_leader(args).await?;
         let mut connection = connection.with_call_timeout(CALL_TIMEOUT);
@@ -52,7 +55,7 @@ impl AdminClient {
                 })
             })?;
         }
-        Ok(Self { address: address.clone(), connection })
+        Ok(Self { address: address.to_owned(), connection })
     }
 
     /// Connects as the user that `args` name, or else like [`Self::connect`].
@@ -63,7 +66,7 @@ impl AdminClient {
         let Some((user, password)) = args.credentials() else {
             return Self::connect(&args.admin).await;
         };
-        let address = args.admin.namenode.clone();
+        let address = args.admin.namenode().to_owned();
         let mut connection = connect_to_leader(&args.admin).await?;
         // Unlike AUTH, this also succeeds in a cluster without a secret.
         match connection.call(&["HELLO", "2", "AUTH", user, password]).await {
@@ -208,8 +211,15 @@ pub(crate) enum DepartureReason {
 /// When none answers or leads; the text says what to do.
 pub(crate) async fn connect_to_leader(args: &AdminArgs) -> CliResult<Connection> {
     let stream =
-        leader::connect(&args.namenode, &args.tls.client_context()?, CONNECT_TIMEOUT).await;
-    stream.map(Connection::over).map_err(|error| unreachable(&args.namenode, &error))
+        leader::connect(args.namenode(), &args.tls.client_context()?, CONNECT_TIMEOUT).await;
+    match (stream, &args.cluster) {
+        (Ok(stream), _) => Ok(Connection::over(stream)),
+        (Err(error), Some(cluster)) if error.kind() != io::ErrorKind::PermissionDenied => {
+            let machines = machine_state::describe_outage(cluster).await;
+            Err(CliError::Failed(format!("no NameNode leads the cluster\n{machines}")))
+        }
+        (Err(error), _) => Err(unreachable(args.namenode(), &error)),
+    }
 }
 
 fn is_unknown_command(error: &ServerError) -> bool {
@@ -234,9 +244,13 @@ fn unreachable(address: &str, error: &io::Error) -> CliError {
         io::ErrorKind::TimedOut => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
         _ => error.to_string(),
     };
+    let root = match Path::new(DEFAULT_PATH).try_exists() {
+        Ok(_) => String::new(),
+        Err(_) => format!("; to use {DEFAULT_PATH}, run this command as root"),
+    };
     CliError::Failed(format!(
         "cannot reach the NameNode at {address}: {reason}; \
-         start one with \"annulet namenode\" or name another with --namenode HOST:PORT"
+         start one with \"annulet namenode\" or name another with --namenode HOST:PORT{root}"
     ))
 }
 

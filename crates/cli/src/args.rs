@@ -1,15 +1,18 @@
 //! The command line: every command with its options and their help.
 
+mod cluster_config;
 mod redis_flags;
 mod setting_flags;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use annulet_net::leader::parse_addresses;
-use annulet_ring::DATABASES;
+use annulet_ring::{DATABASES, ShardedDatabases};
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 
 use self::setting_flags::{ServerArgs, SettingFlags, flags_of};
+use crate::config::{ClusterConfig, DEFAULT_PATH};
 use crate::kubernetes::StatefulSetPod;
 use crate::tls::TlsArgs;
 use crate::transfer::args::{BackupArgs, ExportArgs, ImportArgs, RestoreArgs};
@@ -17,8 +20,10 @@ use crate::transfer::args::{BackupArgs, ExportArgs, ImportArgs, RestoreArgs};
 /// An elastic cache cluster that speaks the Redis protocol.
 #[derive(Debug, Parser)]
 #[command(name = "annulet", version, disable_help_subcommand = true, max_term_width = 100)]
-#[command(after_help = "Start with `annulet dev`, then `redis-cli -p 7001`.\n\
-                        Exit codes: 0 = done, 1 = failed, 2 = wrong usage or a wrong setting.")]
+#[command(
+    after_help = "Start with `annulet dev`, then `redis-cli -p 7001`. For production, start with `annulet init`.\n\
+                        Exit codes: 0 = done, 1 = failed, 2 = wrong usage or a wrong setting."
+)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -37,6 +42,19 @@ pub(crate) enum Command {
     /// the port before it.
     #[command(args_override_self = true)]
     Dev(DevArgs),
+    /// Write the configuration, the secret, a password and certificates for a new cluster
+    Init(InitArgs),
+    /// Run one machine of a cluster that `annulet init` has prepared
+    ///
+    /// It starts a DataNode, and on the first three hosts also a NameNode and etcd. It restarts a process that fails.
+    Server(MachineArgs),
+    /// Renew the certificate of `annulet init`, and add or replace a host
+    Renew(RenewArgs),
+    /// Continue on this machine after the other two of the first three hosts are lost for good
+    Recover(RecoverArgs),
+    /// Run a program that is killed when its parent ends
+    #[command(hide = true)]
+    RunChild(RunChildArgs),
     /// Run the NameNode: it decides which node has which keys
     Namenode(NamenodeArgs),
     /// Run a DataNode: it keeps keys and serves clients
@@ -123,6 +141,83 @@ impl ServerArgs for DevArgs {
 pub(crate) const NODES_MAX: u16 = 99;
 
 #[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// The IP address or DNS name of each machine. A cluster needs three machines to survive the loss of one
+    #[arg(required = true, value_name = "HOST")]
+    pub(crate) hosts: Vec<String>,
+    /// The databases to spread over all machines: 0 if database 0 is a cache, or none if it must behave like a single Redis [default: ask]
+    #[arg(long, value_name = "LIST")]
+    pub(crate) sharded_databases: Option<ShardedDatabases>,
+    /// The directory in which each machine keeps its data
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/annulet")]
+    pub(crate) data_dir: String,
+    /// Do not encrypt the connections of clients and nodes
+    #[arg(long, conflicts_with_all = ["name", "ca_key_file"])]
+    pub(crate) no_tls: bool,
+    #[command(flatten)]
+    pub(crate) files: ClusterFilesArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RenewArgs {
+    /// Add a machine; may be repeated
+    #[arg(long, value_name = "HOST")]
+    pub(crate) add: Vec<String>,
+    /// Give a lost machine's place to a machine with another address; may be repeated
+    #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
+    pub(crate) replace: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) files: ClusterFilesArgs,
+}
+
+// The options that `init` and `renew` share.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterFilesArgs {
+    /// A further name or IP address for the certificate, such as that of a load balancer; may be repeated
+    #[arg(long)]
+    pub(crate) name: Vec<String>,
+    /// The directory that you copy to all machines
+    #[arg(long, default_value = "annulet-cluster")]
+    pub(crate) dir: PathBuf,
+    /// The private key of the CA, which you do not copy [default: DIR-ca.key]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca_key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MachineArgs {
+    /// The configuration file of `annulet init`
+    #[arg(long, value_name = "FILE", env = "ANNULET_CONFIG", default_value = DEFAULT_PATH)]
+    pub(crate) config: PathBuf,
+    /// This machine's entry in `hosts`, if the machine is behind NAT or has several entries [default: the entry with one of its addresses]
+    #[arg(long, env = "ANNULET_HOST")]
+    pub(crate) host: Option<String>,
+    /// The directory for this machine's data [default: data_dir of the file]
+    #[arg(long, value_name = "DIR", env = "ANNULET_DATA_DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// Go on without asking
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) machine: MachineArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunChildArgs {
+    /// The process id of the parent
+    pub(crate) parent: u32,
+    /// The program
+    pub(crate) program: OsString,
+    /// The arguments of the program
+    #[arg(last = true)]
+    pub(crate) arguments: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct NamenodeArgs {
     /// TOML file with settings
     #[arg(long)]
@@ -170,6 +265,9 @@ pub(crate) struct DatanodeArgs {
     /// This node's pod in Kubernetes: SIGTERM then drains a node with a data directory if its StatefulSet was scaled down
     #[arg(long, value_name = "NAME", env = "ANNULET_STATEFULSET_POD", value_parser = StatefulSetPod::parse)]
     pub(crate) statefulset_pod: Option<StatefulSetPod>,
+    /// The bytes of the machine's memory that the other processes of `annulet server` need
+    #[arg(long, hide = true, default_value_t = 0)]
+    pub(crate) reserved_memory: u64,
     #[command(flatten)]
     pub(crate) other: SettingFlags<Self>,
 }
@@ -252,17 +350,17 @@ impl NodeSettingsArgs {
 const REDIS_PERSISTENCE: &str = "Persistence, with the flags of Redis";
 
 /// Options of all commands that ask the NameNode.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct AdminArgs {
-    /// The NameNode to ask
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "ANNULET_NAMENODE",
-        default_value = "127.0.0.1:7000",
-        value_parser = parse_addresses
-    )]
-    pub(crate) namenode: String,
+    /// The file of `annulet init`, which gives the addresses and credentials [default: /etc/annulet/annulet.toml, if it exists and --namenode is not given]
+    #[arg(long, value_name = "FILE", env = "ANNULET_CONFIG")]
+    config: Option<PathBuf>,
+    /// The NameNode to ask [default: 127.0.0.1:7000]
+    #[arg(long, value_name = "HOST:PORT", env = "ANNULET_NAMENODE", value_parser = parse_addresses)]
+    namenode: Option<String>,
+    /// The content of `config`, if the addresses come from there.
+    #[arg(skip)]
+    pub(crate) cluster: Option<Box<ClusterConfig>>,
     /// File with the cluster secret; ANNULET_SECRET may have the secret itself
     #[arg(long, value_name = "FILE", env = "ANNULET_SECRET_FILE")]
     pub(crate) secret_file: Option<PathBuf>,
@@ -271,6 +369,13 @@ pub(crate) struct AdminArgs {
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
+}
+
+impl AdminArgs {
+    /// Returns the addresses of the NameNodes, with commas.
+    pub(crate) fn namenode(&self) -> &str {
+        self.namenode.as_deref().unwrap_or("127.0.0.1:7000")
+    }
 }
 
 #[derive(Debug, Args)]
@@ -383,6 +488,12 @@ fn node_weight(text: &str) -> Result<(String, u32), String> {
         Some((node, Ok(weight))) if !node.is_empty() => Ok((node.to_owned(), weight)),
         _ => Err("expected NODE=WEIGHT, as in 127.0.0.1:7001=200".to_owned()),
     }
+}
+
+/// Splits `old=new`.
+fn old_and_new(text: &str) -> Result<(String, String), String> {
+    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW, as in 10.0.0.1=10.0.0.4")?;
+    Ok((old.to_owned(), new.to_owned()))
 }
 
 /// Checks that the text is `host:port`.

@@ -4,6 +4,7 @@
 //! can name its source. The environment variable of the key `listen` of a DataNode is `ANNULET_DATANODE__LISTEN`.
 //! The file is TOML. That of a DataNode may also be a `redis.conf`.
 
+mod cluster;
 mod datanode;
 mod persistence;
 mod redis_conf;
@@ -17,6 +18,9 @@ use std::path::Path;
 
 use annulet_net::settings::SettingsTable;
 
+pub(crate) use self::cluster::{
+    ClusterConfig, DEFAULT_PATH, FILE_NAME, check_hosts, local_ip, with_port,
+};
 pub(crate) use self::datanode::{DataNodeSettings, load_datanode};
 pub(crate) use self::redis_conf::{has_no_effect, is_directive};
 use crate::error::{CliError, CliResult};
@@ -101,15 +105,22 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
 
 /// Returns the keys of the TOML file with this name, and their values as text.
 fn parse_toml(name: &str, content: &[u8]) -> Result<Vec<(String, String)>, String> {
+    values_as_text(name, parse_table(name, content)?)
+}
+
+fn parse_table(name: &str, content: &[u8]) -> Result<toml::Table, String> {
     let text = str::from_utf8(content).map_err(|error| format!("{name} is not TOML: {error}"))?;
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+    text.parse().map_err(|error: toml::de::Error| {
         // The error's own text would quote the line, which may contain a password.
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|&character| character != '\n').count() + 1;
         let reason = error.message().trim_end();
         format!("{name} is not TOML: line {line}, column {column}: {reason}")
-    })?;
+    })
+}
+
+fn values_as_text(name: &str, table: toml::Table) -> Result<Vec<(String, String)>, String> {
     let as_text = |(key, value): (String, toml::Value)| {
         let reason = match value {
             toml::Value::String(text) => return Ok((key, text)),

@@ -1,8 +1,9 @@
-//! The annulet binary: `dev`, `namenode`, `datanode` and the admin commands.
+//! The annulet binary: `dev`, `server`, `namenode`, `datanode` and the admin commands.
 
 mod admin_client;
 mod allocator;
 mod args;
+mod certificates;
 mod commands;
 mod config;
 mod error;
@@ -11,6 +12,7 @@ mod logging;
 mod output;
 mod secret;
 mod signals;
+mod supervisor;
 mod tls;
 mod transfer;
 
@@ -66,14 +68,20 @@ fn with_config_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-fn run(Cli { command, log_level }: Cli) -> CliResult {
+fn run(Cli { mut command, log_level }: Cli) -> CliResult {
+    command.apply_cluster_config()?;
     let log_level = log_level.as_deref();
     // A DataNode starts to log when it has read its settings, which may have a `loglevel`.
-    if !matches!(command, Command::Dev(_) | Command::Datanode(_)) {
+    if !matches!(command, Command::Dev(_) | Command::Datanode(_) | Command::RunChild(_)) {
         logging::start(log_level)?;
     }
     match command {
         Command::Dev(args) => on_runtime(commands::dev::run(&args, log_level)),
+        Command::Init(args) => commands::init::run(&args),
+        Command::Renew(args) => commands::renew::run(&args),
+        Command::Server(args) => on_runtime(commands::server::run(&args, log_level)),
+        Command::Recover(args) => on_runtime(commands::recover::run(&args)),
+        Command::RunChild(args) => Err(supervisor::child::exec(&args)),
         Command::Namenode(args) => on_runtime(commands::namenode::run(&args)),
         Command::Datanode(args) => on_runtime(commands::datanode::run(&args, log_level)),
         Command::Status(args) => on_runtime(commands::status::run(&args)),

@@ -4,7 +4,7 @@ mod progress;
 mod style;
 mod table;
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 pub(crate) use progress::ProgressReporter;
 pub(crate) use style::{Colour, Style};
@@ -26,6 +26,25 @@ pub(crate) fn print(text: &str) -> CliResult {
 /// Prints `text` like [`print()`], and ignores errors: a server continues when stdout is closed.
 pub(crate) fn announce(text: &str) {
     let _ = print(text);
+}
+
+/// Asks a question, and returns the answer in lower case. Returns `None` without a terminal, or if the input has ended.
+pub(crate) fn ask(question: &str) -> Option<String> {
+    if !std::io::stdin().is_terminal() {
+        return None;
+    }
+    let _ = write!(std::io::stderr(), "{question} ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).ok().filter(|length| *length > 0)?;
+    Some(answer.trim().to_lowercase())
+}
+
+/// Asks whether to go on despite the warnings. Fails unless the user agrees.
+pub(crate) fn confirm() -> CliResult {
+    match ask("Go on? [y/N]").as_deref() {
+        Some("y" | "yes") => Ok(()),
+        _ => Err(CliError::Failed("nothing was changed; add --yes to accept the warnings".into())),
+    }
 }
 
 /// Formats a share of `whole` as `33.3 %`.

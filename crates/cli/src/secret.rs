@@ -8,7 +8,7 @@ use annulet_net::secret::Secret;
 use crate::error::{CliError, CliResult};
 
 /// The variable with the secret itself.
-const VARIABLE: &str = "ANNULET_SECRET";
+pub(crate) const VARIABLE: &str = "ANNULET_SECRET";
 
 /// The variable with the password of clients, from which a secret is derived if there is no other.
 const PASSWORD_VARIABLE: &str = "ANNULET_DATANODE__REQUIREPASS";

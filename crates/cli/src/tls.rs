@@ -38,6 +38,17 @@ impl TlsArgs {
         ]
     }
 
+    /// Takes each option that is not given from the settings of a DataNode.
+    pub(crate) fn fill_from(&mut self, config: &annulet_datanode::Config) {
+        let fill = |flag: &mut Option<String>, path: &Option<PathBuf>| {
+            *flag = flag.take().or_else(|| Some(path.as_ref()?.display().to_string()));
+        };
+        fill(&mut self.tls_ca_cert_file, &config.tls_ca_cert_file);
+        fill(&mut self.tls_cert_file, &config.tls_cert_file);
+        fill(&mut self.tls_key_file, &config.tls_key_file);
+        self.tls_server_name = self.tls_server_name.take().or(config.tls_server_name.clone());
+    }
+
     /// Returns the context for connections to the cluster, which is loaded once. It has no TLS if no flag is given.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use crate::clock;
 
-pub use memory_limit::memory_limit_bytes;
+pub use memory_limit::{memory_limit_bytes, reserve_memory};
 
 /// The number of SIGXFSZ, which a process gets for a write beyond its limit on the size of files.
 pub const FILE_SIZE_SIGNAL: i32 = rustix::process::Signal::XFSZ.as_raw();

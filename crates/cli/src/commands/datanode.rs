@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
-use annulet_net::clock;
 use annulet_net::tls::ClientAuth;
+use annulet_net::{clock, process};
 use annulet_ring::{DATABASES, ShardedDatabases};
 
 use crate::args::DatanodeArgs;
@@ -19,6 +19,7 @@ use crate::signals::{HangupAction, StopSignals};
 const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(args: &DatanodeArgs, log_level: Option<&str>) -> CliResult {
+    process::reserve_memory(args.reserved_memory);
     let settings = settings(args)?;
     settings.start_logging(log_level)?;
     let config = settings.config;

@@ -1,6 +1,6 @@
 //! `annulet shard N` and `annulet unshard N`: switch the mode of a database in a running cluster.
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use annulet_client::{CallError, Value};
@@ -10,7 +10,7 @@ use annulet_net::clock;
 use crate::admin_client::AdminClient;
 use crate::args::ShardArgs;
 use crate::error::{CliError, CliResult};
-use crate::output::{ProgressReporter, count, print, size};
+use crate::output::{ProgressReporter, confirm, count, print, size};
 use crate::transfer::StopRequest;
 
 /// How long a switch is repeated after `-TRYAGAIN`, in milliseconds.
@@ -83,20 +83,6 @@ pub(crate) async fn run(args: &ShardArgs, is_sharded: bool) -> CliResult {
 
 fn unexpected_reply(verb: &str) -> CliError {
     CliError::Failed(format!("unexpected reply from the NameNode to {verb}"))
-}
-
-/// Asks whether to go on despite the warnings. Fails unless the user agrees.
-fn confirm() -> CliResult {
-    let mut answer = String::new();
-    if std::io::stdin().is_terminal() {
-        // An error counts as a refusal.
-        let _ = write!(std::io::stderr(), "Go on? [y/N] ");
-        let _ = std::io::stdin().read_line(&mut answer);
-    }
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(CliError::Failed("nothing was changed; add --yes to accept the warnings".into())),
-    }
 }
 
 /// The requests of one command to the NameNode.

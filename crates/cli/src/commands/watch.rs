@@ -58,9 +58,9 @@ async fn connect(args: &WatchArgs) -> CliResult<Client> {
     // The library would give up before an election has ended.
     AdminClient::connect_watcher(args).await?;
     options
-        .connect([&args.admin.namenode])
+        .connect([args.admin.namenode()])
         .await
-        .map_err(|error| connect_error(&args.admin.namenode, &error))
+        .map_err(|error| connect_error(args.admin.namenode(), &error))
 }
 
 /// Returns the error for a topology at `address` that cannot be watched, with what to do.

@@ -11,9 +11,12 @@ use crate::tls::TlsArgs;
 /// The DataNode through which keys are read or written.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// The client port of any DataNode
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001", value_parser = host_port)]
-    pub(crate) node: String,
+    /// The file of `annulet init`, which gives the address and credentials [default: /etc/annulet/annulet.toml, if it exists and --node is not given]
+    #[arg(long, value_name = "FILE", env = "ANNULET_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+    /// The client port of any DataNode [default: 127.0.0.1:7001]
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    pub(crate) node: Option<String>,
     /// The user in annulet [default: default]
     #[arg(long, value_name = "NAME", requires = "password")]
     pub(crate) user: Option<String>,
@@ -22,6 +25,13 @@ pub(crate) struct NodeArgs {
     pub(crate) password: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
+}
+
+impl NodeArgs {
+    /// Returns the address of the client port.
+    pub(crate) fn address(&self) -> &str {
+        self.node.as_deref().unwrap_or("127.0.0.1:7001")
+    }
 }
 
 #[derive(Debug, Args)]

@@ -47,7 +47,7 @@ pub(crate) struct Target {
 impl Target {
     /// Connects, and checks that the port is a client port of annulet.
     pub(crate) async fn connect(args: &NodeArgs, databases: DatabaseMap) -> CliResult<Self> {
-        let address = args.node.clone();
+        let address = args.address().to_owned();
         let failed = |reason: &str| {
             CliError::Failed(format!("cannot use the client port at {address}: {reason}"))
         };

@@ -68,6 +68,7 @@ mod scan;
 mod second_cluster;
 mod secret_rotation;
 mod sentinel;
+mod server;
 mod server_commands;
 mod settings;
 mod slow_readers;

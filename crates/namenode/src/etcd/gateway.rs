@@ -50,6 +50,17 @@ impl fmt::Debug for Gateway {
     }
 }
 
+/// A member of etcd.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdMember {
+    /// The id that etcd has given to the member, in decimal digits.
+    pub id: String,
+    /// The member's name; empty if it was added and has not started yet.
+    pub name: String,
+    /// The URL at which the other members reach it.
+    pub peer_url: String,
+}
+
 /// Why one HTTP request has failed.
 enum Failure {
     Transport(ureq::Error),
@@ -93,6 +104,37 @@ impl Gateway {
             credentials,
             token: Mutex::new(None),
         })
+    }
+
+    /// Returns the members of etcd.
+    ///
+    /// # Errors
+    /// When the member in use does not answer, or has no leader.
+    pub fn members(&self) -> Result<Vec<EtcdMember>, RemoteError> {
+        let response = self.call("cluster/member/list", &json!({}), None)?;
+        let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
+        let member = |it: &Value| EtcdMember {
+            id: text(&it["ID"]),
+            name: text(&it["name"]),
+            peer_url: text(&it["peerURLs"][0]),
+        };
+        Ok(elements(&response["members"]).map(member).collect())
+    }
+
+    /// Adds a member, which must then be started.
+    ///
+    /// # Errors
+    /// When etcd has no quorum, or not all of its members have been connected for five seconds.
+    pub fn add_member(&self, peer_url: &str) -> Result<(), RemoteError> {
+        self.call("cluster/member/add", &json!({ "peerURLs": [peer_url] }), None).map(drop)
+    }
+
+    /// Removes a member. One that is removed already is no error.
+    ///
+    /// # Errors
+    /// When etcd has no quorum, or would lose it.
+    pub fn remove_member(&self, member: &EtcdMember) -> Result<(), RemoteError> {
+        self.call("cluster/member/remove", &json!({ "ID": member.id }), Some(NOT_FOUND)).map(drop)
     }
 
     /// Sends a request to the member in use. An error with the status code `accepted` counts as an empty response.

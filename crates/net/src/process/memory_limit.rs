@@ -3,8 +3,16 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::system_memory_bytes;
+
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Leaves this many bytes of the machine or container to other processes, but at most half. Call it before [`memory_limit_bytes`].
+pub fn reserve_memory(bytes: u64) {
+    RESERVED_BYTES.store(bytes, Relaxed);
+}
 
 /// Returns how many bytes of memory this process can have: the smallest of the machine's memory, the limits of its
 /// control groups and their parents (versions 1 and 2), and the address space that was free at the first call.
@@ -20,7 +28,11 @@ pub fn memory_limit_bytes() -> u64 {
             0 => u64::MAX,
             bytes => bytes,
         };
-        machine.min(cgroup_limit_bytes()).min(free_address_space_bytes())
+        let own = match machine.min(cgroup_limit_bytes()) {
+            u64::MAX => u64::MAX,
+            shared => shared - RESERVED_BYTES.load(Relaxed).min(shared / 2),
+        };
+        own.min(free_address_space_bytes())
     })
 }
 

@@ -143,7 +143,7 @@ impl<'a> Servers<'a> {
     pub(super) async fn connect_cluster(&mut self) -> ExportResult<(Link, Link)> {
         let node = &self.args.node;
         let mut reasons = Vec::new();
-        for address in [vec![node.node.clone()], self.members.clone()].concat() {
+        for address in [vec![node.address().to_owned()], self.members.clone()].concat() {
             let opened = async {
                 let (first, info) = target::open(&address, node).await?;
                 for _ in 0..CONNECTIONS_MAX {

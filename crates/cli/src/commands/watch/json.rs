@@ -41,8 +41,9 @@ pub(super) async fn run(args: &WatchArgs) -> CliResult {
 
 /// Follows one connection until it ends, and returns the reason.
 async fn follow(args: &WatchArgs, namenode: &mut AdminClient, backoff: &mut Backoff) -> CliError {
-    let lost =
-        |error| CliError::Failed(format!("lost the NameNode at {}: {error}", args.admin.namenode));
+    let lost = |error| {
+        CliError::Failed(format!("lost the NameNode at {}: {error}", args.admin.namenode()))
+    };
     if let Err(error) = namenode.connection().subscribe(CHANNEL).await {
         return lost(error);
     }

@@ -18,6 +18,11 @@ use super::wait;
 /// The longest time for an election, also one of etcd.
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// Returns the path of etcd, or its name on the PATH.
+pub(crate) fn program() -> std::ffi::OsString {
+    std::env::var_os("ANNULET_ETCD_BIN").unwrap_or("etcd".into())
+}
+
 /// Members of etcd, up to two NameNodes, and DataNodes. They are killed when it is dropped.
 pub(crate) struct EtcdCluster {
     /// The running members of etcd, NameNodes and DataNodes, by port.
@@ -73,8 +78,7 @@ impl EtcdCluster {
         let peers: Vec<String> =
             self.members.iter().map(|it| format!("etcd-{it}={}", url(it + 100))).collect();
         let name = format!("etcd-{port}");
-        let mut command =
-            Command::new(std::env::var_os("ANNULET_ETCD_BIN").unwrap_or("etcd".into()));
+        let mut command = Command::new(program());
         command.args(["--name", &name, "--initial-cluster", &peers.join(",")]);
         command.args(["--listen-client-urls", &url(port), "--advertise-client-urls", &url(port)]);
         command.args([

@@ -15,8 +15,8 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(600);
 const FIRST_PORT: u16 = 11_000;
 /// Number of ports for one turn.
 const PORTS_PER_TURN: u16 = 7_000;
-/// Number of ports from the NameNode's to the last one of a DataNode.
-const BLOCK_PORTS: u16 = 320;
+/// Number of ports from the NameNode's to the last one of `annulet server`.
+const BLOCK_PORTS: u16 = 400;
 /// Number of DataNodes for which a block has room.
 pub(crate) const NODES_MAX: u16 = 12;
 

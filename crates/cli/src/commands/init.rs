@@ -1,0 +1,217 @@
+//! `annulet init HOST...`: writes the directory that all machines of a new cluster get.
+
+use std::fs::{DirBuilder, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use annulet_net::random;
+use annulet_ring::ShardedDatabases;
+
+use crate::args::{ClusterFilesArgs, InitArgs};
+use crate::certificates::{CertificateKey, NODE_DAYS};
+use crate::config::{ClusterConfig, FILE_NAME, check_hosts, with_port};
+use crate::error::{CliError, CliResult};
+use crate::output::{ask, print};
+
+const QUESTION: &str = "What will you keep in database 0?
+  1  A cache. Its keys are spread over all machines, and evicted when memory is full.
+  2  Job queues, locks, or other data that needs a single Redis. It stays on one machine, with a replica on another.
+You can switch later without downtime. Enter 1 or 2:";
+
+pub(crate) fn run(args: &InitArgs) -> CliResult {
+    let InitArgs { hosts, files: ClusterFilesArgs { dir, name, .. }, .. } = args;
+    let names = [&hosts[..], name].concat();
+    check_hosts(hosts).and(check_hosts(&names)).map_err(CliError::Usage)?;
+    let password = format!("{:032x}", random::u128());
+    let mut files = vec![
+        (dir.join(FILE_NAME), String::new()),
+        (dir.join("secret"), format!("{:032x}{:032x}\n", random::u128(), random::u128())),
+        (dir.join("password"), format!("{password}\n")),
+        (dir.join("etcd.key"), CertificateKey::generate()?.to_pem()),
+    ];
+    let ca_key_file = ca_key_file(&args.files)?;
+    if !args.no_tls {
+        let ca = CertificateKey::generate()?;
+        let node = CertificateKey::generate()?;
+        files.extend([
+            (dir.join("ca.crt"), ca.ca_certificate()?),
+            (dir.join("node.crt"), ca.issue(&node, names, NODE_DAYS)?),
+            (dir.join("node.key"), node.to_pem()),
+            (ca_key_file.clone(), ca.to_pem()),
+        ]);
+    }
+    if let Some((path, _)) = files.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
+        return Err(CliError::Failed(format!(
+            "{} exists, so nothing was written; change that cluster with \"annulet renew\", or name another directory with --dir",
+            path.display()
+        )));
+    }
+    files[0].1 = config_file(args, args.sharded_databases.map_or_else(ask_for_mode, Ok)?);
+    write_all(dir, &files)?;
+    let config = ClusterConfig::load(&files[0].0)?;
+    print(&next_steps(&config, dir, Some(ca_key_file.as_path()).filter(|_| !args.no_tls)))
+}
+
+/// Returns the path of the CA's key, which by default lies beside the directory.
+pub(super) fn ca_key_file(args: &ClusterFilesArgs) -> CliResult<PathBuf> {
+    match (&args.ca_key_file, args.dir.file_name()) {
+        (Some(path), _) => Ok(path.clone()),
+        (None, Some(name)) => Ok(args.dir.with_file_name(format!("{}-ca.key", name.display()))),
+        (None, None) => Err(CliError::Usage(format!(
+            "--dir {} does not end with a name; give its full path",
+            args.dir.display()
+        ))),
+    }
+}
+
+fn ask_for_mode() -> CliResult<ShardedDatabases> {
+    let mut question = QUESTION;
+    loop {
+        let list = match ask(question).as_deref() {
+            Some("1") => "0",
+            Some("2") => "none",
+            Some(_) => {
+                question = "Enter 1 or 2:";
+                continue;
+            }
+            None => {
+                return Err(CliError::Usage(
+                    "add \"--sharded-databases 0\" if database 0 is a cache, or \"--sharded-databases none\" if it must behave like a single Redis".to_owned(),
+                ));
+            }
+        };
+        return Ok(list.parse().expect("a valid list"));
+    }
+}
+
+/// Returns a list of hosts in TOML.
+pub(super) fn toml_list(hosts: &[String]) -> String {
+    toml::Value::from(hosts.to_vec()).to_string()
+}
+
+fn config_file(args: &InitArgs, sharded: ShardedDatabases) -> String {
+    let hosts = toml_list(&args.hosts);
+    let data_dir = toml::Value::from(&*args.data_dir);
+    let replicas = usize::from(args.hosts.len() > 1);
+    let mut text = format!(
+        r#"# The settings of "annulet server". All machines have the same file. Relative paths start at this file.
+# You can add the settings of DataNodes and NameNodes, such as maxmemory = "8gb". See docs/settings.md.
+
+# The machines. The first three also decide failovers, so keep their order. Change the list with "annulet renew".
+hosts = {hosts}
+
+# Where each machine keeps its data.
+data_dir = {data_dir}
+
+# The number of further machines that have a copy of each key.
+replicas = {replicas}
+
+# The databases that a new cluster spreads over all machines. Later, use "annulet shard" and "annulet unshard".
+sharded_databases = "{sharded}"
+
+# Keeps job queues in the other databases from being evicted, even if you set maxmemory_policy for the cache.
+unsharded_maxmemory_policy = "noeviction"
+
+# The port for clients. The cluster's own ports follow from it. The other ports are closed if you set them to 0.
+port = 7001
+sentinel_port = 26379
+dashboard_port = 7100
+metrics_port = 0
+
+# The password of clients. The dashboard asks for it too, unless you set dashboard_password.
+password_file = "password"
+"#
+    );
+    if !args.no_tls {
+        text += &format!(
+            r#"
+# TLS. The certificate is valid for the hosts, and for the names in certificate_names.
+tls_ca_cert_file = "ca.crt"
+tls_cert_file = "node.crt"
+tls_key_file = "node.key"
+certificate_names = {}
+"#,
+            toml_list(&args.files.name)
+        );
+    }
+    text
+}
+
+/// Creates the files, which only their owner can read. After an error it removes those that it has created.
+fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> CliResult {
+    let failed = |path: &Path, error: io::Error| {
+        CliError::Failed(format!("cannot write {}: {error}", path.display()))
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|it| failed(dir, it))?;
+    let mut created = Vec::new();
+    for (path, content) in files {
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+        let written = file.and_then(|mut file| {
+            created.push(path);
+            file.write_all(content.as_bytes())?;
+            file.sync_all()
+        });
+        if let Err(error) = written {
+            created.iter().for_each(|path| drop(std::fs::remove_file(path)));
+            return Err(failed(path, error));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the shell command that copies the directory to these hosts.
+pub(super) fn copy_command(dir: &Path, hosts: &[String]) -> String {
+    // scp needs brackets around an IPv6 address.
+    let bracket = |it: &String| if it.contains(':') { format!("'[{it}]'") } else { it.clone() };
+    format!(
+        "for host in {}; do scp {} root@$host:/etc/annulet/; done",
+        Vec::from_iter(hosts.iter().map(bracket)).join(" "),
+        dir.join("*").display()
+    )
+}
+
+fn next_steps(config: &ClusterConfig, dir: &Path, ca_key_file: Option<&Path>) -> String {
+    let list = |scheme: &str, port: Option<u16>, hosts: &[String]| {
+        let addresses =
+            hosts.iter().filter_map(|it| Some(format!("{scheme}{}", with_port(it, port?))));
+        Vec::from_iter(addresses).join("  ")
+    };
+    let ClusterConfig { hosts, ports, .. } = config;
+    let secure = if ca_key_file.is_some() { "s" } else { "" };
+    let mut text = format!("Wrote the directory {}.\n", dir.display());
+    if let Some(path) = ca_key_file {
+        text += &format!(
+            "Keep {} in a safe place, and do not copy it. \"annulet renew\" needs it.\n",
+            path.display()
+        );
+    }
+    if !config.uses_etcd() {
+        text += "With fewer than three machines, the cluster does not survive the loss of the first one.\n";
+    }
+    text += &format!(
+        "
+1. Install annulet on each machine, and copy the directory there:
+     {}
+2. On each machine, start annulet. Without the Debian package, run \"annulet server\" instead.
+     systemctl enable --now annulet
+3. On any machine, wait until the cluster is ready:
+     annulet status --wait --members {}
+
+Clients    {}
+Sentinel   {}  (master name: {})
+Dashboard  {}
+The PASSWORD is in {}.",
+        copy_command(dir, hosts),
+        hosts.len(),
+        list(&format!("redis{secure}://default:PASSWORD@"), Some(ports.client), hosts),
+        list("", ports.sentinel, hosts),
+        config.datanode.sentinel_master_name,
+        list(&format!("http{secure}://"), ports.dashboard, config.namenode_hosts()),
+        dir.join("password").display(),
+    );
+    if ca_key_file.is_some() {
+        text += &format!(" Clients must trust the CA in {}.", dir.join("ca.crt").display());
+    }
+    text
+}

@@ -1,0 +1,137 @@
+//! `annulet recover`: lets a cluster go on after it has lost two of the three machines with etcd.
+//!
+//! The old etcd has no quorum, and its last member may lack the latest decisions. So this machine begins a new, empty etcd, and its
+//! NameNode rebuilds the state from the DataNodes. The rebuild waits for the lost DataNodes, so this command then forgets them.
+
+use std::fs;
+use std::time::Duration;
+
+use annulet_client::Value;
+use annulet_cluster::coordinator::{NodeRow, Status};
+use annulet_net::clock;
+
+use crate::admin_client::AdminClient;
+use crate::args::{AdminArgs, RecoverArgs};
+use crate::config::with_port;
+use crate::error::{CliError, CliResult};
+use crate::output::{confirm, count, print};
+use crate::supervisor::machine::Machine;
+use crate::supervisor::machine_state::{StateError, Survey};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the running server may take to notice the request, in milliseconds.
+const REQUEST_TIMEOUT_MS: u64 = 10_000;
+/// How long the NameNode may take to rebuild its state, in milliseconds.
+const REBUILD_TIMEOUT_MS: u64 = 120_000;
+
+pub(crate) async fn run(args: &RecoverArgs) -> CliResult {
+    let machine = Machine::load(&args.machine)?;
+    let admin = AdminArgs::of(machine.cluster.clone());
+    let lost = lost_hosts(&machine, &admin)
+        .await
+        .map_err(|reason| CliError::Failed(format!("nothing was changed: {reason}")))?;
+    print(&format!("{} will continue the cluster with a new etcd.", machine.host))?;
+    if !lost.is_empty() {
+        print(&format!(
+            "warning: the cluster gives up {}, and loses the keys that have no copy on another machine.\n\
+             warning: a machine that is only switched off or cut off must not return with its data, because it would serve outdated keys. \
+             If it can return, wait for it instead.",
+            lost.join(" and ")
+        ))?;
+    }
+    if !args.yes {
+        confirm()?;
+    }
+    request_new_etcd(&machine).await?;
+
+    let mut nodes =
+        Vec::from_iter(lost.iter().map(|it| with_port(it, machine.cluster.ports.client)));
+    let deadline_ms = clock::boot_millis() + REBUILD_TIMEOUT_MS;
+    while let Err(reason) = forget(&admin, &mut nodes).await {
+        if clock::boot_millis() >= deadline_ms {
+            return Err(CliError::Failed(format!(
+                "etcd is new, but the cluster does not serve all keys yet: {reason}; \"annulet status\" shows what it waits for"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    print(
+        "The cluster serves again. Start \"annulet server\" with an empty disk in the place of each lost machine.",
+    )
+}
+
+/// Returns those hosts with etcd that have lost their keys. The error says why a recovery is not the remedy.
+async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>, String> {
+    let cluster = &machine.cluster;
+    if !machine.has_etcd() {
+        return Err("this machine runs no etcd; this command is for the first three hosts of a cluster with at least three".to_owned());
+    }
+    let mut lost = Vec::new();
+    let mut members = Vec::new();
+    let survey = Survey::take(machine).await;
+    let has_keys = !survey.hosts_with(|it| it.has_keys).is_empty();
+    for (host, answer) in survey.0.into_iter().take(cluster.namenode_hosts().len()) {
+        match answer {
+            Err(error @ StateError::WrongSecret) => return Err(error.describe(&host)),
+            Ok(data) if data.has_etcd && host != machine.host => members.push(host),
+            Ok(data) if data.has_keys => {}
+            Ok(_) | Err(StateError::Unreachable(_)) => lost.push(host),
+        }
+    }
+    if AdminClient::connect(admin).await.is_ok() {
+        return Err("a NameNode leads, so the cluster has its majority; start \"annulet server\" in the place of a lost machine".to_owned());
+    }
+    match members.first() {
+        None if !has_keys => Err(
+            "no host answers that it has keys; run this command when the remaining machines run"
+                .to_owned(),
+        ),
+        None => Ok(lost),
+        Some(host) if machine.has_etcd_data() => Err(format!(
+            "{host} has etcd's data too, so the two machines are a majority; \"annulet status\" shows why they do not work together"
+        )),
+        Some(host) => Err(format!("{host} still has etcd's data; run this command there")),
+    }
+}
+
+/// Asks this machine's `annulet server` to begin a new etcd, and waits until it has taken the request.
+async fn request_new_etcd(machine: &Machine) -> CliResult {
+    let request = machine.recovery_request();
+    fs::write(&request, "").map_err(|error| {
+        CliError::Failed(format!(
+            "cannot write {}: {error}; run this command as root, with the --data-dir of \"annulet server\"",
+            request.display()
+        ))
+    })?;
+    let deadline_ms = clock::boot_millis() + REQUEST_TIMEOUT_MS;
+    while request.exists() {
+        if clock::boot_millis() >= deadline_ms && fs::remove_file(&request).is_ok() {
+            return Err(CliError::Failed(format!(
+                "nothing was changed: no \"annulet server\" uses {}; give this command the same --data-dir",
+                machine.cluster.data_dir.display()
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Forgets those of the `lost` DataNodes that the NameNode waits for, and removes them from the list. Fails until all slots are served.
+async fn forget(admin: &AdminArgs, lost: &mut Vec<String>) -> CliResult {
+    let mut namenode = AdminClient::connect(admin).await?;
+    for node in namenode.query::<Vec<NodeRow>>(&["NODES"]).await? {
+        if !node.connected && lost.contains(&node.id) {
+            // This fails until the node has failed its health check.
+            if let Value::Integer(slots) = namenode.call(&["FORGET", &node.id]).await? {
+                let slots = count(slots.unsigned_abs(), "slot");
+                print(&format!("{} is forgotten; {slots} have no current copy left", node.id))?;
+            }
+            lost.retain(|it| *it != node.id);
+        }
+    }
+    let status: Status = namenode.query(&["STATUS"]).await?;
+    match status.settled {
+        true => Ok(()),
+        false => Err(CliError::Failed(status.reasons.join("; "))),
+    }
+}

@@ -1,0 +1,11 @@
+//! The parts of `annulet server`, which runs all processes of one machine (docs/decisions/0100).
+//!
+//! - [`machine`] finds this machine among the hosts, and derives the command lines of its DataNode and its NameNode.
+//! - [`child`] runs one process, and starts it again.
+//! - [`machine_state`] lets the machines ask each other whether they have data.
+//! - [`etcd`] makes this machine a member of etcd.
+
+pub(crate) mod child;
+pub(crate) mod etcd;
+pub(crate) mod machine;
+pub(crate) mod machine_state;

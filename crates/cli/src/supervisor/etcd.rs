@@ -1,0 +1,326 @@
+//! Makes this machine a member of etcd.
+//!
+//! A machine with etcd's data simply starts. Without it, the machine *joins*: it removes the member whose place it takes, and adds
+//! itself. So a new machine and a replaced one take the same path. Only the first member of a cluster *founds* etcd instead.
+//!
+//! Invariant: there is one etcd. Only the first host founds it, and only when every host has proved that it has no data of etcd.
+//! The exception is `annulet recover`, by which an operator says that the other members are gone.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use annulet_namenode::RemoteError;
+use annulet_namenode::etcd::{EtcdMember, Gateway};
+use annulet_net::{random, task};
+
+use super::child::ChildCommand;
+use super::machine::Machine;
+use super::machine_state::{self, Survey};
+use crate::certificates::{CertificateKey, PERMANENT_DAYS};
+use crate::config::with_port;
+use crate::error::{CliError, CliResult};
+
+/// etcd's flags for which a variable of `annulet server` can give another value, as in `ETCD_LOG_LEVEL=info`.
+const DEFAULT_FLAGS: [(&str, &str); 6] = [
+    // A takeover waits for etcd's election, and then for the old NameNode's lease, which etcd prolongs by one election timeout.
+    ("heartbeat-interval", "40"),
+    ("election-timeout", "400"),
+    // A member that was cut off or stalled causes no election when it returns.
+    ("pre-vote", "true"),
+    // etcd keeps this many changes in memory.
+    ("snapshot-count", "1000"),
+    ("logger", "zap"),
+    ("log-level", "error"),
+];
+
+/// This machine's member of etcd.
+pub(crate) struct LocalEtcd {
+    machine: Arc<Machine>,
+    program: PathBuf,
+    ca_file: PathBuf,
+    cert_file: PathBuf,
+}
+
+impl LocalEtcd {
+    /// Finds the program, and writes this machine's certificates.
+    ///
+    /// All machines have the same `etcd.key`, and each uses it to issue a certificate for its own address. So these certificates need
+    /// no renewal, also not for a new address, and no certificate of an application gives access to etcd.
+    ///
+    /// # Errors
+    /// When etcd is not installed, or a file cannot be used.
+    pub(crate) fn prepare(machine: Arc<Machine>) -> CliResult<Self> {
+        let is_program = |path: &PathBuf| {
+            path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+        };
+        let folders = std::env::var_os("PATH").unwrap_or_default();
+        let program = std::env::split_paths(&folders).map(|it| it.join("etcd")).find(is_program);
+        let program = program.ok_or_else(|| CliError::Usage(
+            "the program etcd is not on the PATH; install etcd 3.4 or later: \"apt-get install etcd-server\" on Debian and Ubuntu, or the package etcd elsewhere".to_owned(),
+        ))?;
+        let key_file = &machine.cluster.etcd_key_file;
+        let pem = fs::read_to_string(key_file).map_err(|error| error.to_string());
+        let key =
+            pem.and_then(|it| CertificateKey::parse(&it).ok_or("it is no private key".into()));
+        let key = key.map_err(|reason| {
+            CliError::Usage(format!(
+                "cannot use {}: {reason}; copy the whole directory of \"annulet init\"",
+                key_file.display()
+            ))
+        })?;
+        let names = vec![machine.host.clone(), machine.local_ip().to_string()];
+        let ca_file = machine.path("etcd-ca.crt");
+        let cert_file = machine.path("etcd.crt");
+        for (path, content) in [
+            (&ca_file, key.ca_certificate()?),
+            (&cert_file, key.issue(&key, names, PERMANENT_DAYS)?),
+        ] {
+            fs::write(path, content).map_err(|error| {
+                CliError::Failed(format!("cannot write {}: {error}", path.display()))
+            })?;
+        }
+        Ok(Self { machine, program, ca_file, cert_file })
+    }
+
+    /// Returns the flags with which the NameNode reaches this member.
+    pub(crate) fn namenode_flags(&self) -> Vec<(&'static str, Option<String>)> {
+        let path = |path: &PathBuf| Some(path.display().to_string());
+        vec![
+            ("etcd", Some(self.machine.local_address(self.machine.cluster.ports.etcd_client))),
+            ("etcd-ca-cert-file", path(&self.ca_file)),
+            ("etcd-cert-file", path(&self.cert_file)),
+            ("etcd-key-file", path(&self.machine.cluster.etcd_key_file)),
+        ]
+    }
+
+    /// Returns the command that starts this member, after it has joined if that is needed.
+    ///
+    /// # Errors
+    /// What this machine waits for. The caller tries again.
+    pub(crate) async fn next_command(&self) -> Result<ChildCommand, String> {
+        let machine = &self.machine;
+        if machine.has_etcd_data() {
+            return Ok(self.command(Vec::new()));
+        }
+        let survey = Survey::take(machine).await;
+        match plan(&machine.host, machine.has_namenode_file(), &survey)? {
+            EtcdStart::Found => {
+                tracing::info!("no host has data of etcd, so this machine begins a new etcd");
+                Ok(self.founding_command())
+            }
+            EtcdStart::Join(members) => {
+                let mut errors = Vec::new();
+                for host in members {
+                    match self.join_through(&host).await {
+                        Ok(command) => return Ok(command),
+                        Err(error) => errors.push(error),
+                    }
+                }
+                Err(format!("this machine cannot join etcd yet: {}", errors.join("; ")))
+            }
+        }
+    }
+
+    /// Returns the command that begins a new etcd with this machine as its only member.
+    pub(crate) fn founding_command(&self) -> ChildCommand {
+        let host = &self.machine.host;
+        self.command(vec![
+            format!("--initial-cluster={host}={}", self.peer_url(host)),
+            "--initial-cluster-state=new".to_owned(),
+            // etcd derives its ids from the token, and the members of an earlier etcd must not be taken for members of this one.
+            format!("--initial-cluster-token={:032x}", random::u128()),
+        ])
+    }
+
+    /// Makes this machine a member by requests to the member on `host`. Each step can be repeated after a failure.
+    async fn join_through(&self, host: &str) -> Result<ChildCommand, String> {
+        let cluster = &self.machine.cluster;
+        let config = annulet_namenode::Config {
+            etcd: Some(with_port(host, cluster.ports.etcd_client)),
+            etcd_ca_cert_file: Some(self.ca_file.clone()),
+            etcd_cert_file: Some(self.cert_file.clone()),
+            etcd_key_file: Some(cluster.etcd_key_file.clone()),
+            // A request may take half of this time.
+            etcd_lease_s: 6,
+            ..Default::default()
+        };
+        let etcd = Arc::new(Gateway::new(&config).map_err(|error| error.to_string())?);
+        let members = request(&etcd, Gateway::members).await.map_err(|error| match error {
+            RemoteError::Misconfigured(_) => format!(
+                "etcd on {host} refuses this machine's etcd.key; copy the same directory of \"annulet init\" to all machines"
+            ),
+            RemoteError::Unavailable(_) => format!(
+                "etcd on {host} has no quorum, or its port {} cannot be reached; start the other machines, or if they are lost for good, run \"annulet recover\" on {host}",
+                cluster.ports.etcd_client
+            ),
+        })?;
+        let refused = |error: RemoteError| {
+            let text = error.to_string();
+            match text.contains("unhealthy cluster") || text.contains("not enough started members")
+            {
+                true => {
+                    format!("etcd on {host} accepts a new member when all others have run for 5 s")
+                }
+                false => text,
+            }
+        };
+
+        let own_url = self.peer_url(&self.machine.host);
+        let listed = Vec::from_iter(cluster.namenode_hosts().iter().map(|it| self.peer_url(it)));
+        // A member that has started here has lost its disk, and with it its votes. It must not return under the same id.
+        let is_replaced = |it: &EtcdMember| match it.peer_url == own_url {
+            true => !it.name.is_empty(),
+            false => !listed.contains(&it.peer_url),
+        };
+        let (replaced, kept): (Vec<_>, Vec<_>) = members.into_iter().partition(is_replaced);
+        // This machine's list of hosts may be out of date, so it removes no member whose machine still runs.
+        let others = replaced.iter().filter(|it| it.peer_url != own_url).map(|it| it.name.clone());
+        let answers = machine_state::ask(others, cluster.ports.server, &self.machine.secret).await;
+        if let Some((running, _)) = answers.iter().find(|(_, answer)| answer.is_ok()) {
+            return Err(format!(
+                "{running} runs a member of etcd, but is not among the first three hosts of this machine's file; copy the current file to this machine, or stop {running} if it was replaced"
+            ));
+        }
+        for member in replaced {
+            tracing::info!("removing the lost member {} from etcd", member.peer_url);
+            request(&etcd, move |it| it.remove_member(&member)).await.map_err(refused)?;
+        }
+        if kept.iter().all(|it| it.peer_url != own_url) {
+            let url = own_url.clone();
+            request(&etcd, move |it| it.add_member(&url)).await.map_err(refused)?;
+            tracing::info!("this machine is added to etcd");
+        }
+        let is_member = |url: &String| *url == own_url || kept.iter().any(|it| it.peer_url == *url);
+        let hosts = cluster.namenode_hosts().iter().zip(&listed).filter(|(_, url)| is_member(url));
+        let list = Vec::from_iter(hosts.map(|(host, url)| format!("{host}={url}"))).join(",");
+        // A start that has failed halfway leaves files without a log, which belong to no member.
+        let _ = fs::remove_dir_all(self.machine.path("etcd"));
+        Ok(self.command(vec![
+            format!("--initial-cluster={list}"),
+            "--initial-cluster-state=existing".to_owned(),
+        ]))
+    }
+
+    fn peer_url(&self, host: &str) -> String {
+        format!("https://{}", with_port(host, self.machine.cluster.ports.etcd_peer))
+    }
+
+    fn command(&self, mut arguments: Vec<String>) -> ChildCommand {
+        let Machine { cluster, host, .. } = &*self.machine;
+        let listen = |port| format!("https://{}", self.machine.listen(port));
+        let data_dir = self.machine.path("etcd");
+        // etcd warns of a directory that other users can read. If this fails, etcd reports the reason.
+        let _ = DirBuilder::new().mode(0o700).create(&data_dir);
+        arguments.extend([
+            format!("--name={host}"),
+            format!("--data-dir={}", data_dir.display()),
+            format!("--listen-client-urls={}", listen(cluster.ports.etcd_client)),
+            format!(
+                "--advertise-client-urls=https://{}",
+                with_port(host, cluster.ports.etcd_client)
+            ),
+            format!("--listen-peer-urls={}", listen(cluster.ports.etcd_peer)),
+            format!("--initial-advertise-peer-urls={}", self.peer_url(host)),
+        ]);
+        // With a trusted CA, etcd requires a certificate of every client and every other member.
+        for side in ["", "peer-"] {
+            arguments.extend([
+                format!("--{side}trusted-ca-file={}", self.ca_file.display()),
+                format!("--{side}cert-file={}", self.cert_file.display()),
+                format!("--{side}key-file={}", cluster.etcd_key_file.display()),
+            ]);
+        }
+        // etcd refuses a flag if it has the variable too.
+        let variable = |flag: &str| format!("ETCD_{}", flag.replace('-', "_").to_ascii_uppercase());
+        let defaults = DEFAULT_FLAGS.iter().filter(|it| std::env::var_os(variable(it.0)).is_none());
+        arguments.extend(defaults.map(|(flag, value)| format!("--{flag}={value}")));
+        let mut command =
+            ChildCommand { program: self.program.clone(), arguments, ..Default::default() };
+        // These are variables, because not every release of etcd knows them, and an unknown flag would stop it.
+        let mut set = |name: &str, value: &str| {
+            command.default_variables.insert(variable(name), value.to_owned())
+        };
+        // The key proves the membership. A machine's packets may come from another address than its listed one.
+        set("experimental-peer-skip-client-san-verification", "true");
+        if cfg!(target_arch = "aarch64") {
+            set("unsupported-arch", "arm64");
+        }
+        command
+    }
+}
+
+/// Sends a request to etcd on a thread that may block.
+async fn request<T: Send + 'static>(
+    etcd: &Arc<Gateway>,
+    call: impl FnOnce(&Gateway) -> Result<T, RemoteError> + Send + 'static,
+) -> Result<T, RemoteError> {
+    let etcd = Arc::clone(etcd);
+    let outcome = task::spawn_on_disk(move || call(&etcd)).await;
+    outcome.unwrap_or_else(|error| Err(RemoteError::Unavailable(error.to_string())))
+}
+
+/// How a machine without etcd's data becomes a member.
+#[derive(Debug, PartialEq, Eq)]
+enum EtcdStart {
+    Found,
+    /// It joins through one of these hosts.
+    Join(Vec<String>),
+}
+
+/// Decides how the machine `own_host` becomes a member. The error says what it waits for.
+fn plan(own_host: &str, has_namenode_file: bool, survey: &Survey) -> Result<EtcdStart, String> {
+    let members = survey.hosts_with(|it| it.has_etcd);
+    if !members.is_empty() {
+        return Ok(EtcdStart::Join(members));
+    }
+    survey.require_all_answers()?;
+    let first = &survey.0[0].0;
+    match survey.hosts_with(|it| it.has_keys).first() {
+        None if first == own_host => Ok(EtcdStart::Found),
+        None => Err(format!("all hosts are empty; waiting for {first} to begin the cluster")),
+        // The cluster has grown to three machines. The NameNode copies its file into etcd.
+        Some(_) if first == own_host && has_namenode_file => Ok(EtcdStart::Found),
+        Some(host) => Err(format!(
+            "{host} has keys, but no host has data of etcd. If the keys are from another cluster, move that machine's data directory away. \
+             If the cluster is growing to three machines, restart {first} with the new file. If etcd's data is lost, run \"annulet recover\" on one of the first three hosts"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::machine_state::{MachineData, StateError};
+    use super::*;
+
+    const EMPTY: Option<MachineData> = Some(MachineData { has_keys: false, has_etcd: false });
+    const KEYS: Option<MachineData> = Some(MachineData { has_keys: true, has_etcd: false });
+    const ETCD: Option<MachineData> = Some(MachineData { has_keys: false, has_etcd: true });
+
+    /// Returns a survey of the hosts a, b, c and so on. `None` stands for a host that does not answer.
+    fn survey_of(answers: &[Option<MachineData>]) -> Survey {
+        let answer = |it: &Option<_>| it.ok_or(StateError::Unreachable("timed out".to_owned()));
+        Survey(('a'..).map(String::from).zip(answers.iter().map(answer)).collect())
+    }
+
+    #[test]
+    fn only_the_first_host_founds_etcd_and_only_if_every_host_is_empty() {
+        let states = [None, EMPTY, KEYS, ETCD];
+        for code in 0..256 {
+            let answers = [0, 2, 4, 6].map(|shift| states[(code >> shift) % 4]);
+            for host in ["a", "b", "c"] {
+                let founds = plan(host, false, &survey_of(&answers)) == Ok(EtcdStart::Found);
+                assert_eq!(founds, host == "a" && answers == [EMPTY; 4], "{answers:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_grows_to_three_machines_founds_etcd_unless_one_may_exist() {
+        let plan = |answers| plan("a", true, &survey_of(answers));
+        assert_eq!(plan(&[KEYS, KEYS, EMPTY]), Ok(EtcdStart::Found));
+        assert_eq!(plan(&[KEYS, None, ETCD]), Ok(EtcdStart::Join(vec!["c".into()])));
+        assert!(plan(&[KEYS, None, EMPTY]).unwrap_err().contains("b does not answer"));
+    }
+}

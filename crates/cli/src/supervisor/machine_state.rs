@@ -1,0 +1,220 @@
+//! Lets each `annulet server` tell whether its machine has data, and what it waits for.
+//!
+//! The request is `GET /state/NONCE` over HTTP. The answer has a proof under the cluster secret, which covers the nonce, the host and
+//! its data. So nobody without the secret can make a machine look empty, and a wrong secret is noticed before anything is formed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use annulet_net::secret::Secret;
+use annulet_net::tls::TlsContext;
+use annulet_net::{http, random, tcp};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+
+use super::machine::Machine;
+use crate::config::{ClusterConfig, with_port};
+
+/// How long a machine may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest answer, in bytes.
+const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+
+/// What a machine has on its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MachineData {
+    /// Whether its DataNode has served in a cluster.
+    pub(crate) has_keys: bool,
+    /// Whether it has the data of a member of etcd.
+    pub(crate) has_etcd: bool,
+}
+
+impl MachineData {
+    fn of(machine: &Machine) -> Self {
+        Self { has_keys: machine.has_keys(), has_etcd: machine.has_etcd_data() }
+    }
+}
+
+/// What all hosts have on their disks, as far as they have answered, in the order of the list.
+#[derive(Debug)]
+pub(crate) struct Survey(pub(crate) Vec<(String, Result<MachineData, StateError>)>);
+
+impl Survey {
+    /// Asks all other hosts. This machine may not reach its own listed address, so it looks at its disk.
+    pub(crate) async fn take(machine: &Machine) -> Self {
+        let hosts = &machine.cluster.hosts;
+        let others = hosts.iter().filter(|it| **it != machine.host).cloned();
+        let answers = ask(others, machine.cluster.ports.server, &machine.secret).await;
+        let mut data =
+            Vec::from_iter(answers.into_iter().map(|(host, it)| (host, it.map(|it| it.data))));
+        let position = hosts.iter().position(|it| *it == machine.host).unwrap_or_default();
+        data.insert(position, (machine.host.clone(), Ok(MachineData::of(machine))));
+        Self(data)
+    }
+
+    /// Returns the hosts that have answered with such data.
+    pub(crate) fn hosts_with(&self, is_wanted: fn(&MachineData) -> bool) -> Vec<String> {
+        let hosts = self.0.iter().filter(|(_, answer)| answer.as_ref().is_ok_and(is_wanted));
+        hosts.map(|(host, _)| host.clone()).collect()
+    }
+
+    /// Checks that every host has answered, as a new cluster requires. The error names the others, with the remedy.
+    pub(crate) fn require_all_answers(&self) -> Result<(), String> {
+        let errors = self.0.iter().filter_map(|(host, it)| Some(it.as_ref().err()?.describe(host)));
+        match Vec::from_iter(errors).join("; ") {
+            errors if errors.is_empty() => Ok(()),
+            errors => Err(format!(
+                "this machine has found no running cluster, and a new cluster forms only when every host answers that it is empty: {errors}"
+            )),
+        }
+    }
+}
+
+/// The answer of a machine.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MachineState {
+    data: MachineData,
+    problems: BTreeSet<String>,
+    /// One proof for each line of the secret.
+    proofs: Vec<String>,
+}
+
+/// Why a machine's state is unknown.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum StateError {
+    /// No `annulet server` answers, for this reason.
+    Unreachable(String),
+    /// The answer has no valid proof.
+    WrongSecret,
+}
+
+impl StateError {
+    /// Returns a sentence about the machine `host`, with the remedy.
+    pub(crate) fn describe(&self, host: &str) -> String {
+        match self {
+            Self::Unreachable(reason) => format!(
+                "{host} does not answer ({reason}); check that \"annulet server\" runs there, and that no firewall is in the way"
+            ),
+            Self::WrongSecret => format!(
+                "{host} has another cluster secret than this machine; copy the same directory of \"annulet init\" to all machines, and restart them"
+            ),
+        }
+    }
+}
+
+/// The present problem of each process of this machine. Clones share the problems.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Problems(Arc<Mutex<BTreeMap<&'static str, String>>>);
+
+impl Problems {
+    /// Notes why a process does not run, and logs that unless it is known.
+    pub(crate) fn report(&self, process: &'static str, problem: String) {
+        let is_new = self.lock().values().all(|known| *known != problem);
+        self.lock().insert(process, problem.clone());
+        if is_new {
+            tracing::warn!("{problem}");
+        }
+    }
+
+    pub(crate) fn clear(&self, process: &'static str) {
+        self.lock().remove(process);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Answers for this machine until the returned value is dropped.
+///
+/// # Errors
+/// When the port cannot be opened.
+pub(crate) fn serve(machine: Arc<Machine>, problems: Problems) -> io::Result<watch::Sender<bool>> {
+    let port = tcp::reserve(&machine.listen(machine.cluster.ports.server))?;
+    let (handle, stop) = watch::channel(false);
+    http::serve(port, &TlsContext::default(), stop, move |path| {
+        let nonce = path.strip_prefix("/state/")?;
+        let data = MachineData::of(&machine);
+        let proofs = proofs(&machine.secret, &machine.host, data, nonce);
+        let problems = problems.lock().values().cloned().collect();
+        let state = MachineState { data, problems, proofs };
+        serde_json::to_string(&state).ok().map(http::Response::ok)
+    })?;
+    Ok(handle)
+}
+
+fn proofs(secret: &Secret, host: &str, data: MachineData, nonce: &str) -> Vec<String> {
+    secret
+        .fingerprints(&format!("machine state {host} {} {} {nonce}", data.has_keys, data.has_etcd))
+}
+
+/// Asks these hosts at once, and returns their answers in the same order.
+pub(crate) async fn ask(
+    hosts: impl IntoIterator<Item = String>,
+    port: u16,
+    secret: &Secret,
+) -> Vec<(String, Result<MachineState, StateError>)> {
+    let start = |host: String| (host.clone(), tokio::spawn(ask_one(host, port, secret.clone())));
+    let mut answers = Vec::new();
+    for (host, task) in Vec::from_iter(hosts.into_iter().map(start)) {
+        let answer = task.await.unwrap_or_else(|it| Err(StateError::Unreachable(it.to_string())));
+        answers.push((host, answer));
+    }
+    answers
+}
+
+async fn ask_one(host: String, port: u16, secret: Secret) -> Result<MachineState, StateError> {
+    let nonce = format!("{:032x}", random::u128());
+    let request = async {
+        let mut stream = tokio::net::TcpStream::connect((&*host, port)).await?;
+        stream.write_all(format!("GET /state/{nonce} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        let mut response = String::new();
+        stream.take(ANSWER_BYTES_MAX).read_to_string(&mut response).await?;
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        serde_json::from_str(body).map_err(|_| io::Error::other("another program has the port"))
+    };
+    let answer = tokio::time::timeout(TIMEOUT, request).await;
+    let state: MachineState = answer
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        .map_err(|error| StateError::Unreachable(format!("{}: {error}", with_port(&host, port))))?;
+    match proofs(&secret, &host, state.data, &nonce).iter().any(|it| state.proofs.contains(it)) {
+        true => Ok(state),
+        false => Err(StateError::WrongSecret),
+    }
+}
+
+/// Returns lines that say why no NameNode leads, from the states of the machines with a NameNode.
+pub(crate) async fn describe_outage(cluster: &ClusterConfig) -> String {
+    let secret = match Secret::from_file(&cluster.secret_file) {
+        Ok(secret) => secret,
+        Err(error) => return error.to_string(),
+    };
+    let answers = ask(cluster.namenode_hosts().to_vec(), cluster.ports.server, &secret).await;
+    let mut lines = Vec::new();
+    for (host, answer) in &answers {
+        match answer {
+            Err(error) => lines.push(format!("  - {}", error.describe(host))),
+            Ok(state) if state.problems.is_empty() => lines.push(format!("  - {host} runs")),
+            Ok(state) => lines.extend(
+                state
+                    .problems
+                    .iter()
+                    .map(|it| format!("  - {host}: {}", it.replace(char::is_control, " "))),
+            ),
+        }
+    }
+    let has_etcd = |state: &MachineState| state.data.has_etcd;
+    let members = Vec::from_iter(answers.iter().filter(|it| it.1.as_ref().is_ok_and(has_etcd)));
+    if let [(survivor, _)] = members[..] {
+        lines.push(format!(
+            "Two of these three machines must run with their data. If the other two are lost for good, run \"annulet recover\" on {survivor}."
+        ));
+    }
+    lines.push(
+        "With the Debian package, \"journalctl -u annulet\" shows a machine's log.".to_owned(),
+    );
+    lines.join("\n")
+}
