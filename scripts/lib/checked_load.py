@@ -93,16 +93,16 @@ class CheckedLoad:
         if lost:
             raise Failed(f"{len(lost)} acknowledged writes are lost, such as {lost[:5]}")
 
-    def check(self, allowed_errors=()):
+    def check(self, allowed_errors=(), allows_disconnects=True):
         """Waits until every writer succeeds again, verifies all writes, and returns a summary.
 
-        Raises `Failed` also for an error since the last check, other than `DISCONNECTED` and the codes in `allowed_errors`.
+        Raises `Failed` also for an error since the last check, other than the codes in `allowed_errors` and, by default, `DISCONNECTED`.
         """
         before = self._successes.copy()
         if not wait_until(lambda: all(self._successes[it] > before[it] + 1 for it in self._threads), TIMEOUT_S):
             raise Failed(f"writes do not succeed any more: {dict(collections.Counter(self._errors))}")
         self.verify(self.connect)
         errors, self._errors = dict(collections.Counter(self._errors)), []
-        if set(errors) - {DISCONNECTED, *allowed_errors}:
+        if set(errors) - {*allowed_errors, *([DISCONNECTED] if allows_disconnects else [])}:
             raise Failed(f"clients saw errors: {errors}")
         return f"{len(self.keys) + sum(map(len, self.lists.values())):,} writes, none lost; errors: {errors or 'none'}"

@@ -67,18 +67,6 @@ def build_image(binary, tag, repository=REPOSITORY, base=None):
     return archive
 
 
-def build_etcd_image():
-    """Builds config/Containerfile.etcd as `REPOSITORY-etcd:latest`; returns its OCI archive."""
-    base_image()
-    name, archive = f"{REPOSITORY}-etcd:latest", IMAGES / "etcd.tar"
-    with tempfile.TemporaryDirectory() as context:
-        _buildah("build", "--isolation", "chroot", "--pull-never", "--from", BASE_IMAGE, "--tag", name,
-                 "--file", ROOT / "config" / "Containerfile.etcd", context)
-    _export(name, archive)
-    _buildah("rmi", name)
-    return archive
-
-
 def _export(name, archive):
     partial = archive.with_suffix(".part")
     _buildah("push", "--compression-level", "1", name, f"oci-archive:{partial}:{name}")

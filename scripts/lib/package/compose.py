@@ -9,7 +9,7 @@ from . import licences
 from .machine import boot, documented_commands
 
 COMPOSE = "docker compose -f config/compose.yaml"
-SETTLE = f"{COMPOSE} exec namenode-1 annulet status --wait --members 3"
+SETTLE = f"{COMPOSE} exec machine-1 annulet status --wait --members 3"
 # What Docker needs to run containers inside one.
 NESTING = ["--capability=all", "--system-call-filter=@keyring bpf"]
 
@@ -17,31 +17,29 @@ NESTING = ["--capability=all", "--system-call-filter=@keyring bpf"]
 def check(annulet):
     _, start = documented_commands("Compose")
     plugin = programs.from_conda_forge("docker-compose", "docker-compose=2.40.1")
-    images = {containers.REPOSITORY: containers.build_image(annulet, "latest"),
-              f"{containers.REPOSITORY}-etcd": containers.build_etcd_image()}
+    image = containers.build_image(annulet, "latest")
     with boot("docker.io", "dbus", "curl", nspawn_options=NESTING) as machine:
         home = machine.root / "root"
         machine.shell("mkdir -p config .docker/cli-plugins")
         shutil.copy(plugin, home / ".docker/cli-plugins/docker-compose")
         shutil.copy(ROOT / "config/compose.yaml", home / "config")
-        for repository, image in images.items():
-            _add_docker_manifest(shutil.copy(image, home / "image.tar"), repository)
-            machine.shell("docker load --input image.tar || { journalctl --unit docker; false; }")
+        _add_docker_manifest(shutil.copy(image, home / "image.tar"), containers.REPOSITORY)
+        machine.shell("docker load --input image.tar || { journalctl --unit docker; false; }")
         machine.shell(start)
-        machine.expect(f"{COMPOSE} exec datanode-1 id", "uid=10001(annulet) gid=10001(annulet) groups=10001(annulet)")
-        licences.check(machine.shell(f"{COMPOSE} exec datanode-1 cat /usr/share/doc/annulet/licenses/THIRD-PARTY.txt"))
-        passwords = dict(line.split("=") for line in (home / "config/.env").read_text().split())
-        client = f"REDISCLI_AUTH={passwords['ANNULET_PASSWORD']} redis-cli -p"
+        machine.expect(f"{COMPOSE} exec machine-1 id", "uid=10001(annulet) gid=10001(annulet) groups=10001(annulet)")
+        licences.check(machine.shell(f"{COMPOSE} exec machine-1 cat /usr/share/doc/annulet/licenses/THIRD-PARTY.txt"))
+        password = machine.shell(f"{COMPOSE} exec machine-1 cat /etc/annulet/password")
+        client = f"REDISCLI_AUTH={password} redis-cli -p"
         machine.shell("redis-cli -p 7001 get key | grep NOAUTH")
         for database in (0, 1):
             machine.write_keys(f"{client} 7001 -n {database}")
 
-        _check_etcd_is_private(machine)
+        machine.wait_for(f"{COMPOSE} exec machine-1 annulet status | grep -x 'survives the loss of any one machine'")
 
         # The other two machines take over from the one whose NameNode leads.
         leader = json.loads(machine.shell(f"{SETTLE} --json"))["namenodes"][0]
-        lost = int(leader.removeprefix("namenode-").removesuffix(":7000"))
-        machine.shell(f"{COMPOSE} kill etcd-{lost} namenode-{lost} datanode-{lost}")
+        lost = int(leader.removeprefix("machine-").removesuffix(":7000"))
+        machine.shell(f"{COMPOSE} kill machine-{lost}")
         for database in (0, 1):
             survivor = f"{client} {7001 + lost % 3} -n {database}"
             machine.wait_for(f"{survivor} -e dbsize")
@@ -55,15 +53,9 @@ def check(annulet):
         for port in (7100, 7110, 7120):
             dashboard = f"curl --silent --output /dev/null --write-out '%{{http_code}}' http://127.0.0.1:{port}/"
             machine.expect(dashboard, "401")
-            machine.expect(f"{dashboard} --user admin:{passwords['ANNULET_DASHBOARD_PASSWORD']}", "200")
+            machine.expect(f"{dashboard} --user admin:{password}", "200")
         machine.shell(f"{COMPOSE} down --volumes")
         _check_single_container(machine)
-
-
-def _check_etcd_is_private(machine):
-    address = machine.shell(f"{COMPOSE} exec namenode-1 getent hosts etcd-1").split()[0]
-    for service, expected in (("namenode-1", "yes"), ("datanode-1", "no")):
-        machine.expect(f"{COMPOSE} exec {service} timeout 3 bash -c ': </dev/tcp/{address}/2379' && echo yes || echo no", expected)
 
 
 def _check_single_container(machine):

@@ -16,7 +16,6 @@ FILES = {
     "config/debian/post*": "DEBIAN/",
     "config/debian/pre*": "DEBIAN/",
     "config/debian/*.service": "lib/systemd/system/",
-    "config/debian/*.toml": "etc/annulet/",
     "config/debian/needrestart.conf": "etc/needrestart/conf.d/annulet.conf",
     "config/debian/copyright": f"{DOCUMENTATION}/",
     "config/*node.toml": f"{DOCUMENTATION}/examples/",
@@ -25,8 +24,7 @@ FILES = {
 }
 COMPLETIONS = {"bash": "usr/share/bash-completion/completions/annulet", "fish": "usr/share/fish/vendor_completions.d/annulet.fish",
                "zsh": "usr/share/zsh/vendor-completions/_annulet"}
-UNITS = "annulet-namenode annulet-datanode"
-PROCESS_IDS = f"systemctl show --value --property MainPID {UNITS} | xargs"
+PROCESS_ID = "systemctl show --value --property MainPID annulet"
 
 
 def build(annulet, folder, revision=1):
@@ -97,46 +95,45 @@ def check(annulet):
         build(annulet, machine.root / "root")
         build(annulet, machine.root / "root/next", revision=2)
         machine.shell("apt-get install ./annulet_*.deb")
-        machine.expect(PROCESS_IDS, "0 0")
+        machine.expect(PROCESS_ID, "0")
         _check_files(machine)
         machine.shell(one_machine)
-        machine.write_keys("redis-cli -p 7001")
-        machine.expect("stat -c '%a %G' /var/lib/annulet{,-datanode} /var/cache/annulet | uniq", "700 annulet")
+        client = "REDISCLI_AUTH=$(cat /etc/annulet/password) redis-cli -p 7001"
+        machine.write_keys(client)
+        machine.shell("redis-cli -p 7001 get key | grep NOAUTH")
+        machine.expect("stat -c '%a %G' /var/lib/annulet /var/cache/annulet | uniq", "700 annulet")
 
-        # systemd restarts a node that has crashed.
-        machine.shell("systemctl kill --signal KILL annulet-datanode")
-        machine.wait_for("systemctl show annulet-datanode | grep -x NRestarts=1")
-        machine.check_keys("redis-cli -p 7001")
-
-        # The services read the file with variables. three_machines.py has a cluster of several machines.
-        machine.shell(f"echo ANNULET_DATANODE__REQUIREPASS=sesame >/etc/annulet/environment; systemctl restart {UNITS}")
-        machine.wait_for("redis-cli -p 7001 get key | grep NOAUTH")
-        client = "REDISCLI_AUTH=sesame redis-cli -p 7001"
+        # systemd restarts a server that has crashed.
+        machine.shell("systemctl kill --kill-who main --signal KILL annulet")
+        machine.wait_for("systemctl show annulet | grep -x NRestarts=1")
         machine.check_keys(client)
 
+        # The service reads the file with variables. three_machines.py has a cluster of several machines.
+        machine.shell("echo ANNULET_DATANODE__MAXCLIENTS=500 >/etc/annulet/environment; systemctl restart annulet")
+        machine.wait_for(f"{client} config get maxclients | grep -x 500")
+
         # An upgrade keeps the processes and the settings.
-        state = f"{PROCESS_IDS}; cat /etc/annulet/*; stat -c '%a %G' /etc/annulet"
-        machine.shell("echo 'maxclients = 500' >>/etc/annulet/datanode.toml")
+        state = f"{PROCESS_ID}; cat /etc/annulet/*; stat -c '%a %G' /etc/annulet"
         before = machine.shell(state)
         machine.shell("apt-get install ./next/annulet_*.deb")
         machine.expect(state, before)
         machine.shell("NODES=1\n" + restart)
         machine.check_keys(client)
 
-        # Removal stops the processes, and not even a purge deletes keys.
+        # Removal stops the processes, and not even a purge deletes keys or credentials.
         machine.shell("dpkg --remove annulet")
-        machine.expect(PROCESS_IDS, "0 0")
+        machine.expect(PROCESS_ID, "0")
         machine.shell("dpkg --purge annulet")
-        machine.expect("find /etc /usr -path '*annulet*' ! -type d", "/etc/annulet/environment")
-        machine.shell("rm /etc/annulet/environment; apt-get install ./next/annulet_*.deb\n" + one_machine)
-        machine.check_keys("redis-cli -p 7001")
+        machine.expect("find /etc /usr -path '*annulet*' ! -type d ! -path '/etc/annulet/*'", "")
+        machine.shell("apt-get install ./next/annulet_*.deb; systemctl enable --now annulet")
+        machine.check_keys(client)
 
 
 def _check_files(machine):
     machine.expect("dpkg --verify annulet", "")
     licences.check(machine.shell(f"cat /{DOCUMENTATION}/licenses/THIRD-PARTY.txt"))
     machine.expect("stat -c '%a %U:%G' /etc/annulet", "750 root:annulet")
-    machine.expect("systemd-analyze verify /lib/systemd/system/annulet-*node.service 2>&1", "")
+    machine.expect("systemd-analyze verify /lib/systemd/system/annulet.service 2>&1", "")
     machine.shell("man annulet | grep annulet-drain; man annulet-datanode | grep -e --maxmemory")
     machine.shell(". /usr/share/bash-completion/completions/annulet; complete -p annulet")
     machine.expect("fish -c 'complete -C \"annulet reb\"' | cut -f1", "rebalance")

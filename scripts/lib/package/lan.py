@@ -50,6 +50,11 @@ def unplug(address):
     _ip(f"link set {_port(address)} nomaster")
 
 
+def plug(address):
+    """Connects a host again after `unplug`."""
+    _ip(f"link set {_port(address)} master lan")
+
+
 def _mac(address):
     """Returns the hardware address for an IP address. It is the same after a restart of the host."""
     return "02:00:" + ":".join(f"{int(byte):02x}" for byte in address.split("."))
