@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use annulet_net::leader::parse_addresses;
 use annulet_ring::{DATABASES, ShardedDatabases};
-use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, Args, Parser, Subcommand, ValueEnum};
 
 use self::setting_flags::{ServerArgs, SettingFlags, flags_of};
 use crate::config::{ClusterConfig, DEFAULT_PATH};
@@ -48,9 +48,9 @@ pub(crate) enum Command {
     ///
     /// It starts a DataNode, and on the first three hosts also a NameNode and etcd. It restarts a process that fails.
     Server(MachineArgs),
-    /// Renew the certificate of `annulet init`, and add or replace a host
+    /// Renew the certificate of `annulet init`, and add, replace or remove a host
     Renew(RenewArgs),
-    /// Continue on this machine after the other two of the first three hosts are lost for good
+    /// Continue on this machine after two of the first three machines are lost for good
     Recover(RecoverArgs),
     /// Run a program that is killed when its parent ends
     #[command(hide = true)]
@@ -166,6 +166,9 @@ pub(crate) struct RenewArgs {
     /// Give a lost machine's place to a machine with another address; may be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
     pub(crate) replace: Vec<(String, String)>,
+    /// Remove a drained machine that runs no NameNode; may be repeated
+    #[arg(long, value_name = "HOST")]
+    pub(crate) remove: Vec<String>,
     #[command(flatten)]
     pub(crate) files: ClusterFilesArgs,
 }
@@ -228,6 +231,9 @@ pub(crate) struct NamenodeArgs {
     /// File with the cluster secret, needed to serve other machines; ANNULET_SECRET may have the secret itself
     #[arg(long, env = "ANNULET_SECRET_FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    /// Whether `annulet server` has started this NameNode
+    #[arg(long, hide = true, action = ArgAction::Set, default_value_t = false)]
+    pub(crate) supervised: bool,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]

@@ -1,5 +1,7 @@
 //! Issues the certificates of a cluster: those of `annulet init`, and those that `annulet server` makes for etcd.
 
+use std::fmt::Display;
+use std::path::Path;
 use std::time::Duration;
 
 use annulet_net::clock;
@@ -15,7 +17,7 @@ pub(crate) const NODE_DAYS: u64 = 730;
 /// For how many days the certificates are valid that nobody has to renew.
 pub(crate) const PERMANENT_DAYS: u64 = 36_500;
 
-/// A private key in PEM format, and the certificate authority (CA) that it stands for.
+/// A private key, which can also act as a certificate authority (CA).
 pub(crate) struct CertificateKey(KeyPair);
 
 impl CertificateKey {
@@ -24,9 +26,13 @@ impl CertificateKey {
         KeyPair::generate().map(Self).map_err(failed)
     }
 
-    /// Parses a key in PEM format; `None` if the text is no such key.
-    pub(crate) fn parse(pem: &str) -> Option<Self> {
-        KeyPair::from_pem(pem).ok().map(Self)
+    /// Reads a key in PEM format. The error names the file.
+    pub(crate) fn read(path: &Path) -> Result<Self, String> {
+        let unusable = |reason: &dyn Display| format!("cannot use {}: {reason}", path.display());
+        let pem = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
+        KeyPair::from_pem(&pem)
+            .map(Self)
+            .map_err(|_| unusable(&"it is not a private key in PKCS #8"))
     }
 
     pub(crate) fn to_pem(&self) -> String {

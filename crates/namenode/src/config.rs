@@ -114,6 +114,8 @@ annulet_net::settings! {
         secret: Option<Secret>;
         /// The secret derived from the client password, which is used on loopback if there is no other.
         password_secret: Option<Secret>;
+        /// Whether `annulet server` runs this NameNode. All DataNodes then have data directories, and look for a new leader early.
+        is_supervised: bool;
     }
 }
 

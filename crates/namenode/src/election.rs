@@ -61,7 +61,7 @@ pub(crate) struct ElectionState {
     lists_standbys: bool,
     /// Whether the leader's address is this NameNode's. The leader may be this NameNode's previous process, until its lease expires.
     pub(crate) is_own_address_first: bool,
-    /// The address of the latest leader that was another NameNode.
+    /// The address of the latest other leader that this NameNode has seen under its present lease.
     pub(crate) former_leader: Option<String>,
     /// This NameNode's term, if it was the leader at the last successful poll.
     pub(crate) elected: Option<Term>,
@@ -264,7 +264,11 @@ impl Candidate {
 
     /// Publishes that this NameNode has no lease.
     fn end_lease(&self) {
-        self.state.send_modify(|state| (state.elected, state.lease_until_ms) = (None, 0));
+        self.state.send_modify(|state| {
+            state.elected = None;
+            state.lease_until_ms = 0;
+            state.former_leader = None;
+        });
     }
 
     /// Returns the fingerprints of the lines of the cluster secret: at least one.

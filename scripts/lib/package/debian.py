@@ -90,11 +90,12 @@ def _write(path, text):
 
 
 def check(annulet):
-    _, one_machine, restart = documented_commands("Debian package")
+    _, one_machine, end_trial, restart = documented_commands("Debian package")
     with boot("man-db", "fish", "zsh") as machine:
         build(annulet, machine.root / "root")
         build(annulet, machine.root / "root/next", revision=2)
-        machine.shell("apt-get install ./annulet_*.deb")
+        # A single machine needs no etcd, and this one reaches no mirror.
+        machine.shell("echo 'APT::Install-Recommends false;' >/etc/apt/apt.conf.d/offline; apt-get install ./annulet_*.deb")
         machine.expect(PROCESS_ID, "0")
         _check_files(machine)
         machine.shell(one_machine)
@@ -127,6 +128,10 @@ def check(annulet):
         machine.expect("find /etc /usr -path '*annulet*' ! -type d ! -path '/etc/annulet/*'", "")
         machine.shell("apt-get install ./next/annulet_*.deb; systemctl enable --now annulet")
         machine.check_keys(client)
+
+        # After the end of the trial, the machine is empty again.
+        machine.shell(end_trial + one_machine)
+        machine.expect(f"{client} dbsize", "0")
 
 
 def _check_files(machine):

@@ -23,6 +23,8 @@ PAGE = "deployment.md"
 FAILOVER_S = 10
 # The time for things that have no promised limit.
 PATIENCE_S = 120
+# How long other programs keep the machines busy.
+BUSY_S = 60
 CLIENT_PORT = 7001
 SENTINEL_PORT = 26379
 UNSHARDED_DATABASES = range(1, 16)
@@ -185,6 +187,7 @@ def check(annulet):
                 _check_documented_loss(cluster)
                 with CheckedLoad(cluster.connect) as load:
                     _check_failovers(cluster, load)
+                    _check_busy_machines(cluster, load)
                     _check_maintenance(cluster, load)
                 _check_lost_majority(cluster)
             except (Failed, OSError):
@@ -269,6 +272,20 @@ def _check_failovers(cluster, load):
         cluster.avoided = None
 
 
+def _check_busy_machines(cluster, load):
+    """Other programs take all processors and keep the disk syncing. The leader may change once, but not again and again."""
+    generation = cluster.servers[0].status()["generation"]
+    for server in cluster.servers:
+        server.shell(f"systemd-run --unit busy --property RuntimeMaxSec={BUSY_S} sh -c 'for i in $(seq $((2 * $(nproc))));"
+                     " do sha1sum /dev/zero & done; while :; do dd if=/dev/zero of=/root/busy bs=1M count=64 conv=fsync; done'")
+    for server in cluster.servers:
+        server.wait_for("! systemctl is-active busy")
+    cluster.wait_until_whole()
+    changes = cluster.servers[0].status()["generation"] - generation
+    print(f"{BUSY_S} s on busy machines: {changes} changes of the leader; {load.check()}", flush=True)
+    require(changes <= 1, "the leader changes again and again")
+
+
 def _check_maintenance(cluster, load):
     for server in cluster.servers:
         server.switch_off()
@@ -283,7 +300,7 @@ def _check_maintenance(cluster, load):
     cluster.replace(lost, "10.0.0.5")
     cluster.wait_until_whole()
     print(f"{lost.address} replaced by 10.0.0.5: {load.check((TIMEOUT, *RESTART_ERRORS))}", flush=True)
-    _, _, restart = documented_commands("Debian package")
+    *_, restart = documented_commands("Debian package")
     for server in cluster.servers:
         cluster.copy_directory(server)
         server.shell("NODES=3\n" + restart)
@@ -301,6 +318,7 @@ def _check_maintenance(cluster, load):
     cluster.servers[0].shell("annulet drain 10.0.0.4:7001")
     fourth.wait_for("! systemctl is-active annulet")
     fourth.switch_off()
+    cluster.renew("--remove 10.0.0.4")
     cluster.wait_until_whole()
     print(f"a fourth machine has joined and left, and the certificate is renewed: {load.check()}", flush=True)
 

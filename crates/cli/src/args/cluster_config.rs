@@ -42,20 +42,20 @@ impl Command {
 
 impl AdminArgs {
     /// Returns the options with which a command reaches the NameNodes of `cluster`.
-    pub(crate) fn of(cluster: ClusterConfig) -> Self {
-        let mut args = Self { secret_file: Some(cluster.secret_file.clone()), ..Self::default() };
-        args.fill_from(cluster);
+    pub(crate) fn of(cluster: &ClusterConfig) -> Self {
+        let mut args = Self {
+            namenode: Some(cluster.namenode_addresses()),
+            secret_file: Some(cluster.secret_file.clone()),
+            ..Self::default()
+        };
+        args.tls.fill_from(&cluster.datanode);
         args
     }
 
     fn fill(&mut self) -> CliResult {
-        if let Some(cluster) = load(self.config.as_deref(), self.namenode.is_some())? {
-            self.fill_from(cluster);
-        }
-        Ok(())
-    }
-
-    fn fill_from(&mut self, cluster: ClusterConfig) {
+        let Some(cluster) = load(self.config.as_deref(), self.namenode.is_some())? else {
+            return Ok(());
+        };
         self.tls.fill_from(&cluster.datanode);
         if self.secret_file.is_none() && std::env::var_os(secret::VARIABLE).is_none() {
             self.secret_file = Some(cluster.secret_file.clone());
@@ -64,6 +64,7 @@ impl AdminArgs {
             self.namenode = Some(cluster.namenode_addresses());
             self.cluster = Some(Box::new(cluster));
         }
+        Ok(())
     }
 }
 

@@ -22,7 +22,7 @@ You can switch later without downtime. Enter 1 or 2:";
 pub(crate) fn run(args: &InitArgs) -> CliResult {
     let InitArgs { hosts, files: ClusterFilesArgs { dir, name, .. }, .. } = args;
     let names = [&hosts[..], name].concat();
-    check_hosts(hosts).and(check_hosts(&names)).map_err(CliError::Usage)?;
+    check_hosts(&names).map_err(CliError::Usage)?;
     let password = format!("{:032x}", random::u128());
     let mut files = vec![
         (dir.join(FILE_NAME), String::new()),
@@ -113,7 +113,7 @@ sharded_databases = "{sharded}"
 # Keeps job queues in the other databases from being evicted, even if you set maxmemory_policy for the cache.
 unsharded_maxmemory_policy = "noeviction"
 
-# The port for clients. The cluster's own ports follow from it. The other ports are closed if you set them to 0.
+# The port for clients, from which annulet derives its internal ports. Set any of the next three ports to 0 to close it.
 port = 7001
 sentinel_port = 26379
 dashboard_port = 7100
@@ -160,14 +160,14 @@ fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> CliResult {
     Ok(())
 }
 
-/// Returns the shell command that copies the directory to these hosts.
-pub(super) fn copy_command(dir: &Path, hosts: &[String]) -> String {
+/// Returns the shell command that copies files to these hosts.
+pub(super) fn copy_command(files: &[PathBuf], hosts: &[String]) -> String {
     // scp needs brackets around an IPv6 address.
     let bracket = |it: &String| if it.contains(':') { format!("'[{it}]'") } else { it.clone() };
     format!(
         "for host in {}; do scp {} root@$host:/etc/annulet/; done",
         Vec::from_iter(hosts.iter().map(bracket)).join(" "),
-        dir.join("*").display()
+        Vec::from_iter(files.iter().map(|it| it.display().to_string())).join(" ")
     )
 }
 
@@ -202,7 +202,7 @@ Clients    {}
 Sentinel   {}  (master name: {})
 Dashboard  {}
 The PASSWORD is in {}.",
-        copy_command(dir, hosts),
+        copy_command(&[dir.join("*")], hosts),
         hosts.len(),
         list(&format!("redis{secure}://default:PASSWORD@"), Some(ports.client), hosts),
         list("", ports.sentinel, hosts),

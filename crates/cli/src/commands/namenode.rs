@@ -96,7 +96,8 @@ fn settings(args: &NamenodeArgs) -> CliResult<Config> {
         [&[("listen", args.listen.clone())][..], &args.tls.settings(), &args.other.settings()];
     let config = config::load_namenode(args.config.as_deref(), &flags.concat())?;
     let secret = secret::load(args.secret_file.as_deref())?;
-    Ok(Config { secret, password_secret: secret::from_password(), ..config })
+    let is_supervised = args.supervised;
+    Ok(Config { secret, password_secret: secret::from_password(), is_supervised, ..config })
 }
 
 fn banner(config: &Config, annulet: &str) -> String {

@@ -26,21 +26,25 @@ const REBUILD_TIMEOUT_MS: u64 = 120_000;
 
 pub(crate) async fn run(args: &RecoverArgs) -> CliResult {
     let machine = Machine::load(&args.machine)?;
-    let admin = AdminArgs::of(machine.cluster.clone());
-    let lost = lost_hosts(&machine, &admin)
-        .await
-        .map_err(|reason| CliError::Failed(format!("nothing was changed: {reason}")))?;
+    let admin = AdminArgs::of(&machine.cluster);
+    let unchanged = |reason| CliError::Failed(format!("nothing was changed: {reason}"));
+    let lost = lost_hosts(&machine, &admin).await.map_err(unchanged)?;
     print(&format!("{} will continue the cluster with a new etcd.", machine.host))?;
     if !lost.is_empty() {
         print(&format!(
             "warning: the cluster gives up {}, and loses the keys that have no copy on another machine.\n\
-             warning: a machine that is only switched off or cut off must not return with its data, because it would serve outdated keys. \
-             If it can return, wait for it instead.",
+             warning: if one of these machines can return with its disk, wait for it instead. Otherwise, wipe them before you switch them on.",
             lost.join(" and ")
         ))?;
     }
     if !args.yes {
         confirm()?;
+        // Machines may have returned while the operator was reading.
+        if lost_hosts(&machine, &admin).await.map_err(unchanged)? != lost {
+            return Err(unchanged(
+                "the machines have changed meanwhile; run this command again".to_owned(),
+            ));
+        }
     }
     request_new_etcd(&machine).await?;
 
@@ -55,9 +59,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> CliResult {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    print(
-        "The cluster serves again. Start \"annulet server\" with an empty disk in the place of each lost machine.",
-    )
+    print("The cluster serves again. Replace each lost machine that you have not replaced yet.")
 }
 
 /// Returns those hosts with etcd that have lost their keys. The error says why a recovery is not the remedy.
@@ -69,11 +71,11 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
     let mut lost = Vec::new();
     let mut members = Vec::new();
     let survey = Survey::take(machine).await;
-    let has_keys = !survey.hosts_with(|it| it.has_keys).is_empty();
+    let has_data = survey.host_with_keys().is_some() || machine.has_etcd_data();
     for (host, answer) in survey.0.into_iter().take(cluster.namenode_hosts().len()) {
         match answer {
             Err(error @ StateError::WrongSecret) => return Err(error.describe(&host)),
-            Ok(data) if data.has_etcd && host != machine.host => members.push(host),
+            Ok(data) if data.etcd_founded_s.is_some() && host != machine.host => members.push(host),
             Ok(data) if data.has_keys => {}
             Ok(_) | Err(StateError::Unreachable(_)) => lost.push(host),
         }
@@ -82,7 +84,7 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
         return Err("a NameNode leads, so the cluster has its majority; start \"annulet server\" in the place of a lost machine".to_owned());
     }
     match members.first() {
-        None if !has_keys => Err(
+        None if !has_data => Err(
             "no host answers that it has keys; run this command when the remaining machines run"
                 .to_owned(),
         ),
@@ -124,7 +126,7 @@ async fn forget(admin: &AdminArgs, lost: &mut Vec<String>) -> CliResult {
             // This fails until the node has failed its health check.
             if let Value::Integer(slots) = namenode.call(&["FORGET", &node.id]).await? {
                 let slots = count(slots.unsigned_abs(), "slot");
-                print(&format!("{} is forgotten; {slots} have no current copy left", node.id))?;
+                print(&format!("{} is forgotten, and with it the last copy of {slots}", node.id))?;
             }
             lost.retain(|it| *it != node.id);
         }

@@ -26,7 +26,7 @@ pub(crate) fn run(args: &RenewArgs) -> CliResult {
         ))
     })?;
     let old = ClusterConfig::parse(&path, text.as_bytes()).map_err(CliError::Usage)?;
-    let hosts = new_hosts(&old.hosts, args).map_err(CliError::Usage)?;
+    let hosts = new_hosts(&old, args).map_err(CliError::Usage)?;
     let names = [&old.certificate_names[..], &args.files.name].concat();
     check_hosts(&[&hosts[..], &names].concat()).map_err(CliError::Usage)?;
     let text = with_list(&with_list(&text, "hosts", &hosts), "certificate_names", &names);
@@ -44,32 +44,60 @@ pub(crate) fn run(args: &RenewArgs) -> CliResult {
     }
     persist(draft(&path, &text)?, &path)?;
 
-    report += &format!("Copy the directory to all machines:\n  {}\n", copy_command(dir, &hosts));
-    let added = Vec::from_iter(hosts.iter().filter(|it| !old.hosts.contains(it)).cloned());
-    if !added.is_empty() {
-        report +=
-            &format!("Then run \"systemctl enable --now annulet\" on {}.\n", added.join(", "));
-    }
-    report += match old.namenode_hosts() == new.namenode_hosts() {
-        true => "The running machines need no restart.\n",
-        false => {
-            "Then restart the other machines one at a time, so that they know the new NameNodes.\n"
-        }
-    };
-    if hosts.len() > 1 && new.namenode_settings.get("replicas").is_some_and(|it| it == "0") {
-        report += &format!(
-            "The cluster has no replicas. To survive the loss of a machine, first set replicas = 1 in {}.",
-            path.display()
-        );
-    }
-    print(&report)
+    print(&(report + &next_steps(&old, &new, dir)))
 }
 
-fn new_hosts(old_hosts: &[String], args: &RenewArgs) -> Result<Vec<String>, String> {
-    let mut hosts = old_hosts.to_vec();
+/// Returns the steps that bring the change to the machines. The running machines get only the changed files, because their secret or
+/// their password may be newer than those in the directory.
+fn next_steps(old: &ClusterConfig, new: &ClusterConfig, dir: &Path) -> String {
+    let (kept, added): (Vec<_>, Vec<_>) =
+        new.hosts.iter().cloned().partition(|it| old.hosts.contains(it));
+    let mut text = String::new();
+    if !added.is_empty() && new.namenode_settings.get("replicas").is_some_and(|it| it == "0") {
+        text += &format!(
+            "The cluster has no replicas. To survive the loss of a machine, first set replicas = 1 in {}.\n",
+            dir.join(FILE_NAME).display()
+        );
+    }
+    if !added.is_empty() {
+        text += &format!(
+            "Copy the directory to each new machine, and run \"systemctl enable --now annulet\" there:\n  {}\n",
+            copy_command(&[dir.join("*")], &added)
+        );
+    }
+    let cert_file = new.datanode.tls_cert_file.as_deref().and_then(Path::file_name);
+    let config_file = (old.hosts != new.hosts).then(|| dir.join(FILE_NAME));
+    let files = Vec::from_iter(cert_file.map(|it| dir.join(it)).into_iter().chain(config_file));
+    text += &format!(
+        "Copy what has changed to the running machines:\n  {}\n",
+        copy_command(&files, &kept)
+    );
+    text + match old.namenode_hosts() == new.namenode_hosts() {
+        true => "They need no restart.",
+        false => "Then restart them one at a time, so that they know the new NameNodes.",
+    }
+}
+
+fn new_hosts(config: &ClusterConfig, args: &RenewArgs) -> Result<Vec<String>, String> {
+    let mut hosts = config.hosts.clone();
+    let position = |hosts: &[String], host: &String| {
+        let unknown =
+            || format!("{host} is not one of the hosts, which are {}", config.hosts.join(", "));
+        hosts.iter().position(|it| it == host).ok_or_else(unknown)
+    };
     for (old, new) in &args.replace {
-        let unknown = || format!("{old} is none of the hosts, which are {}", old_hosts.join(", "));
-        hosts.iter_mut().find(|it| *it == old).ok_or_else(unknown)?.clone_from(new);
+        let index = position(&hosts, old)?;
+        hosts[index].clone_from(new);
+    }
+    for host in &args.remove {
+        match position(&hosts, host)? {
+            index if index < config.namenode_hosts().len() => {
+                return Err(format!(
+                    "{host} runs a NameNode, so it cannot be removed; use --replace {host}=NEW"
+                ));
+            }
+            index => drop(hosts.remove(index)),
+        }
     }
     hosts.extend(args.add.iter().cloned());
     Ok(hosts)
@@ -90,12 +118,6 @@ fn with_list(text: &str, key: &str, list: &[String]) -> String {
 
 /// Replaces the certificate. The nodes keep their private key, so that a machine never has a key and a certificate that do not match.
 fn renew_certificate(config: &ClusterConfig, cert_file: &Path, ca_key_file: &Path) -> CliResult {
-    let read_key = |path: &Path| {
-        let pem = fs::read_to_string(path).map_err(|error| error.to_string());
-        let key =
-            pem.and_then(|it| CertificateKey::parse(&it).ok_or("it is no private key".into()));
-        key.map_err(|reason| format!("cannot use {}: {reason}", path.display()))
-    };
     let wrong_ca = |reason: String| {
         CliError::Usage(format!(
             "{reason}; name the CA's key from \"annulet init\" with --ca-key-file, or use your own CA to renew a certificate that it has issued"
@@ -103,8 +125,8 @@ fn renew_certificate(config: &ClusterConfig, cert_file: &Path, ca_key_file: &Pat
     };
     let settings = &config.datanode;
     let key_file = settings.tls_key_file.clone().unwrap_or_default();
-    let ca = read_key(ca_key_file).map_err(wrong_ca)?;
-    let node = read_key(&key_file).map_err(CliError::Usage)?;
+    let ca = CertificateKey::read(ca_key_file).map_err(wrong_ca)?;
+    let node = CertificateKey::read(&key_file).map_err(CliError::Usage)?;
     let names = [&config.hosts[..], &config.certificate_names].concat();
     let certificate = draft(cert_file, &ca.issue(&node, names, NODE_DAYS)?)?;
     let options = TlsOptions {

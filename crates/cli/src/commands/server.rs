@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::coordinator::NodeRow;
-use annulet_net::clock;
 
 use crate::admin_client::AdminClient;
 use crate::args::{AdminArgs, MachineArgs};
@@ -58,7 +57,15 @@ pub(crate) async fn run(args: &MachineArgs, log_level: Option<&str>) -> CliResul
             None => return,
         };
     };
+    let superseded = async {
+        match &local_etcd {
+            Some(local_etcd) => local_etcd.superseded().await,
+            None => std::future::pending().await,
+        }
+    };
     let signal = tokio::select! {
+        // The children end with this process. They must not hand anything over, because they are no longer part of the cluster.
+        error = superseded => return Err(error),
         // Only a machine without a NameNode ends with its DataNode.
         _ = async { tokio::join!(server.run_datanode(&mut datanode), coordinate) } => return Ok(()),
         signal = signals.next() => signal,
@@ -112,12 +119,12 @@ impl Server<'_> {
     async fn until_all_hosts_are_empty(&self) {
         loop {
             let survey = Survey::take(self.machine).await;
-            match (survey.hosts_with(|it| it.has_keys).first(), survey.require_all_answers()) {
+            match (survey.host_with_keys(), survey.require_all_answers()) {
                 (None, Ok(())) => return,
                 (None, Err(reason)) => self.problems.report(DATANODE, reason),
                 (Some(host), _) => self.problems.report(
                     DATANODE,
-                    format!("this machine is empty, and waits for a NameNode that leads the cluster of {host}"),
+                    format!("this machine has no keys yet; it joins the cluster of {host} as soon as a NameNode leads it"),
                 ),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -125,7 +132,7 @@ impl Server<'_> {
     }
 
     async fn until_the_cluster_has_members(&self) {
-        let admin = AdminArgs::of(self.machine.cluster.clone());
+        let admin = AdminArgs::of(&self.machine.cluster);
         let nodes =
             async || AdminClient::connect(&admin).await?.query::<Vec<NodeRow>>(&["NODES"]).await;
         while !nodes().await.is_ok_and(|it| !it.is_empty()) {
@@ -156,10 +163,9 @@ impl Server<'_> {
     ) -> Infallible {
         let machine = self.machine;
         let command = machine.namenode_command(&local_etcd.namenode_flags(), self.log_level);
-        let mut founding = None;
         loop {
             tokio::select! {
-                never = self.run_etcd(local_etcd, etcd, founding.take()) => match never {},
+                never = self.run_etcd(local_etcd, etcd) => match never {},
                 never = async {
                     until(|| machine.has_etcd_data()).await;
                     self.run_namenode(namenode, &command).await
@@ -168,32 +174,16 @@ impl Server<'_> {
             }
             let _ = namenode.stop(STOP_TIMEOUT).await;
             let _ = etcd.stop(STOP_TIMEOUT).await;
-            let old = machine.path(&format!("etcd-before-recovery-{}", clock::unix_millis()));
-            match fs::rename(machine.path(ETCD), &old) {
-                Err(error) if machine.has_etcd_data() => {
-                    tracing::error!("cannot move etcd's data to {}: {error}", old.display());
-                }
-                _ => {
-                    tracing::warn!("\"annulet recover\": this machine begins a new etcd");
-                    founding = Some(local_etcd.founding_command());
-                }
+            match local_etcd.begin_recovery() {
+                Ok(()) => tracing::warn!("\"annulet recover\": this machine begins a new etcd"),
+                Err(error) => tracing::error!("\"annulet recover\" has changed nothing: {error}"),
             }
         }
     }
 
-    /// Runs etcd, the first time with the command `first` if there is one.
-    async fn run_etcd(
-        &self,
-        local_etcd: &LocalEtcd,
-        etcd: &mut ChildProcess,
-        mut first: Option<ChildCommand>,
-    ) -> Infallible {
+    async fn run_etcd(&self, local_etcd: &LocalEtcd, etcd: &mut ChildProcess) -> Infallible {
         loop {
-            let next = match first.take() {
-                Some(command) => Ok(command),
-                None => local_etcd.next_command().await,
-            };
-            let command = match next {
+            let command = match local_etcd.next_command().await {
                 Ok(command) => command,
                 Err(reason) => {
                     self.problems.report(ETCD, reason);

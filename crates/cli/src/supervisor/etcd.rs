@@ -4,20 +4,24 @@
 //! itself. So a new machine and a replaced one take the same path. Only the first member of a cluster *founds* etcd instead.
 //!
 //! Invariant: there is one etcd. Only the first host founds it, and only when every host has proved that it has no data of etcd.
-//! The exception is `annulet recover`, by which an operator says that the other members are gone.
+//! The exception is `annulet recover`, by which an operator says that the other members are gone. If they return nevertheless, they
+//! learn from any other machine that there is a later etcd, and stop.
 
-use std::fs::{self, DirBuilder};
+use std::cell::Cell;
+use std::fs::{self, DirBuilder, File};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use annulet_namenode::RemoteError;
 use annulet_namenode::etcd::{EtcdMember, Gateway};
-use annulet_net::{random, task};
+use annulet_net::{clock, random, task};
 
 use super::child::ChildCommand;
 use super::machine::Machine;
-use super::machine_state::{self, Survey};
+use super::machine_state::{self, MachineData, Survey};
 use crate::certificates::{CertificateKey, PERMANENT_DAYS};
 use crate::config::with_port;
 use crate::error::{CliError, CliResult};
@@ -35,12 +39,17 @@ const DEFAULT_FLAGS: [(&str, &str); 6] = [
     ("log-level", "error"),
 ];
 
+/// How often a member checks that there is no later etcd.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// This machine's member of etcd.
 pub(crate) struct LocalEtcd {
     machine: Arc<Machine>,
     program: PathBuf,
     ca_file: PathBuf,
     cert_file: PathBuf,
+    /// The time of the etcd that `annulet recover` has asked for, until that etcd has data.
+    recovery_s: Cell<Option<u64>>,
 }
 
 impl LocalEtcd {
@@ -60,15 +69,8 @@ impl LocalEtcd {
         let program = program.ok_or_else(|| CliError::Usage(
             "the program etcd is not on the PATH; install etcd 3.4 or later: \"apt-get install etcd-server\" on Debian and Ubuntu, or the package etcd elsewhere".to_owned(),
         ))?;
-        let key_file = &machine.cluster.etcd_key_file;
-        let pem = fs::read_to_string(key_file).map_err(|error| error.to_string());
-        let key =
-            pem.and_then(|it| CertificateKey::parse(&it).ok_or("it is no private key".into()));
-        let key = key.map_err(|reason| {
-            CliError::Usage(format!(
-                "cannot use {}: {reason}; copy the whole directory of \"annulet init\"",
-                key_file.display()
-            ))
+        let key = CertificateKey::read(&machine.cluster.etcd_key_file).map_err(|error| {
+            CliError::Usage(format!("{error}; copy the whole directory of \"annulet init\""))
         })?;
         let names = vec![machine.host.clone(), machine.local_ip().to_string()];
         let ca_file = machine.path("etcd-ca.crt");
@@ -81,7 +83,7 @@ impl LocalEtcd {
                 CliError::Failed(format!("cannot write {}: {error}", path.display()))
             })?;
         }
-        Ok(Self { machine, program, ca_file, cert_file })
+        Ok(Self { machine, program, ca_file, cert_file, recovery_s: Cell::new(None) })
     }
 
     /// Returns the flags with which the NameNode reaches this member.
@@ -102,15 +104,20 @@ impl LocalEtcd {
     pub(crate) async fn next_command(&self) -> Result<ChildCommand, String> {
         let machine = &self.machine;
         if machine.has_etcd_data() {
+            self.recovery_s.set(None);
             return Ok(self.command(Vec::new()));
+        }
+        if let Some(founded_s) = self.recovery_s.get() {
+            return self.found(founded_s);
         }
         let survey = Survey::take(machine).await;
         match plan(&machine.host, machine.has_namenode_file(), &survey)? {
             EtcdStart::Found => {
                 tracing::info!("no host has data of etcd, so this machine begins a new etcd");
-                Ok(self.founding_command())
+                self.found(clock::unix_millis() / 1000)
             }
-            EtcdStart::Join(members) => {
+            EtcdStart::Join { founded_s, members } => {
+                self.create_directory(founded_s)?;
                 let mut errors = Vec::new();
                 for host in members {
                     match self.join_through(&host).await {
@@ -123,15 +130,71 @@ impl LocalEtcd {
         }
     }
 
+    /// Moves etcd's data aside for `annulet recover`, so that the next command founds a new etcd. etcd must not be running.
+    ///
+    /// # Errors
+    /// When the directory cannot be moved.
+    pub(crate) fn begin_recovery(&self) -> Result<(), String> {
+        let machine = &self.machine;
+        let old_s = MachineData::of(machine).etcd_founded_s;
+        // The new etcd must count as the later one, even if a clock is wrong.
+        let founded_s = (clock::unix_millis() / 1000).max(old_s.unwrap_or(0) + 1);
+        let aside = machine.path(&format!("etcd-before-{founded_s}"));
+        if old_s.is_some() {
+            fs::rename(machine.path("etcd"), &aside).map_err(|error| {
+                format!("cannot move etcd's data to {}: {error}", aside.display())
+            })?;
+        }
+        self.recovery_s.set(Some(founded_s));
+        Ok(())
+    }
+
     /// Returns the command that begins a new etcd with this machine as its only member.
-    pub(crate) fn founding_command(&self) -> ChildCommand {
+    fn found(&self, founded_s: u64) -> Result<ChildCommand, String> {
+        self.create_directory(founded_s)?;
         let host = &self.machine.host;
-        self.command(vec![
+        Ok(self.command(vec![
             format!("--initial-cluster={host}={}", self.peer_url(host)),
             "--initial-cluster-state=new".to_owned(),
             // etcd derives its ids from the token, and the members of an earlier etcd must not be taken for members of this one.
             format!("--initial-cluster-token={:032x}", random::u128()),
-        ])
+        ]))
+    }
+
+    /// Creates the directory for a new member of the etcd that was founded at this time. The machine must have no data of etcd.
+    fn create_directory(&self, founded_s: u64) -> Result<(), String> {
+        let directory = self.machine.path("etcd");
+        let create = || {
+            // A start that has failed halfway leaves files without a log, which belong to no member.
+            let _ = fs::remove_dir_all(directory.join("member"));
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+            let mut file = File::create(self.machine.etcd_founding_file())?;
+            write!(file, "{founded_s}")?;
+            file.sync_all()?;
+            File::open(&directory)?.sync_all()
+        };
+        create().map_err(|error| format!("cannot write to {}: {error}", directory.display()))
+    }
+
+    /// Waits until another machine has a later etcd than this one, which means that `annulet recover` has given this machine up.
+    /// Returns the error with which the server stops.
+    pub(crate) async fn superseded(&self) -> CliError {
+        let machine = &self.machine;
+        loop {
+            let survey = Survey::take(machine).await;
+            // Read after the survey, so that a recovery on this machine itself is never taken for another one's.
+            let own_s = MachineData::of(machine).etcd_founded_s;
+            if let Some((own_s, (latest_s, members))) = own_s.zip(survey.latest_etcd())
+                && own_s < latest_s
+            {
+                return CliError::Usage(format!(
+                    "\"annulet recover\" has given this machine up, and the cluster goes on with {}; move {} away, and start this machine again as an empty one",
+                    members.join(" and "),
+                    machine.cluster.data_dir.display()
+                ));
+            }
+            tokio::time::sleep(SURVEY_INTERVAL).await;
+        }
     }
 
     /// Makes this machine a member by requests to the member on `host`. Each step can be repeated after a failure.
@@ -147,25 +210,27 @@ impl LocalEtcd {
             ..Default::default()
         };
         let etcd = Arc::new(Gateway::new(&config).map_err(|error| error.to_string())?);
-        let members = request(&etcd, Gateway::members).await.map_err(|error| match error {
-            RemoteError::Misconfigured(_) => format!(
+        let refused = |error: RemoteError| match error {
+            RemoteError::Misconfigured(text) if text.starts_with("TLS") => format!(
                 "etcd on {host} refuses this machine's etcd.key; copy the same directory of \"annulet init\" to all machines"
             ),
-            RemoteError::Unavailable(_) => format!(
-                "etcd on {host} has no quorum, or its port {} cannot be reached; start the other machines, or if they are lost for good, run \"annulet recover\" on {host}",
-                cluster.ports.etcd_client
+            RemoteError::Unavailable(text) if text.contains("no leader") => format!(
+                "etcd on {host} has no quorum; start the other machines, or if they are lost for good, run \"annulet recover\" on {host}"
             ),
-        })?;
-        let refused = |error: RemoteError| {
-            let text = error.to_string();
-            match text.contains("unhealthy cluster") || text.contains("not enough started members")
+            RemoteError::Unavailable(text) if text.starts_with("cannot reach") => format!(
+                "etcd on {host} does not answer; check that no firewall blocks the ports {} and {}",
+                cluster.ports.etcd_client, cluster.ports.etcd_peer
+            ),
+            RemoteError::Unavailable(text)
+                if text.contains("unhealthy") || text.contains("not enough started") =>
             {
-                true => {
-                    format!("etcd on {host} accepts a new member when all others have run for 5 s")
-                }
-                false => text,
+                format!(
+                    "etcd on {host} accepts a new member only after all its members have been connected for 5 s"
+                )
             }
+            error => error.to_string(),
         };
+        let members = request(&etcd, Gateway::members).await.map_err(refused)?;
 
         let own_url = self.peer_url(&self.machine.host);
         let listed = Vec::from_iter(cluster.namenode_hosts().iter().map(|it| self.peer_url(it)));
@@ -180,7 +245,7 @@ impl LocalEtcd {
         let answers = machine_state::ask(others, cluster.ports.server, &self.machine.secret).await;
         if let Some((running, _)) = answers.iter().find(|(_, answer)| answer.is_ok()) {
             return Err(format!(
-                "{running} runs a member of etcd, but is not among the first three hosts of this machine's file; copy the current file to this machine, or stop {running} if it was replaced"
+                "{running} is a member of etcd, but is not among the first three hosts in this machine's file; stop {running} if it was replaced, and otherwise copy the current file to this machine"
             ));
         }
         for member in replaced {
@@ -195,8 +260,6 @@ impl LocalEtcd {
         let is_member = |url: &String| *url == own_url || kept.iter().any(|it| it.peer_url == *url);
         let hosts = cluster.namenode_hosts().iter().zip(&listed).filter(|(_, url)| is_member(url));
         let list = Vec::from_iter(hosts.map(|(host, url)| format!("{host}={url}"))).join(",");
-        // A start that has failed halfway leaves files without a log, which belong to no member.
-        let _ = fs::remove_dir_all(self.machine.path("etcd"));
         Ok(self.command(vec![
             format!("--initial-cluster={list}"),
             "--initial-cluster-state=existing".to_owned(),
@@ -210,12 +273,9 @@ impl LocalEtcd {
     fn command(&self, mut arguments: Vec<String>) -> ChildCommand {
         let Machine { cluster, host, .. } = &*self.machine;
         let listen = |port| format!("https://{}", self.machine.listen(port));
-        let data_dir = self.machine.path("etcd");
-        // etcd warns of a directory that other users can read. If this fails, etcd reports the reason.
-        let _ = DirBuilder::new().mode(0o700).create(&data_dir);
         arguments.extend([
             format!("--name={host}"),
-            format!("--data-dir={}", data_dir.display()),
+            format!("--data-dir={}", self.machine.path("etcd").display()),
             format!("--listen-client-urls={}", listen(cluster.ports.etcd_client)),
             format!(
                 "--advertise-client-urls=https://{}",
@@ -265,19 +325,21 @@ async fn request<T: Send + 'static>(
 #[derive(Debug, PartialEq, Eq)]
 enum EtcdStart {
     Found,
-    /// It joins through one of these hosts.
-    Join(Vec<String>),
+    /// It joins the etcd that was founded at this time, through one of these hosts.
+    Join {
+        founded_s: u64,
+        members: Vec<String>,
+    },
 }
 
 /// Decides how the machine `own_host` becomes a member. The error says what it waits for.
 fn plan(own_host: &str, has_namenode_file: bool, survey: &Survey) -> Result<EtcdStart, String> {
-    let members = survey.hosts_with(|it| it.has_etcd);
-    if !members.is_empty() {
-        return Ok(EtcdStart::Join(members));
+    if let Some((founded_s, members)) = survey.latest_etcd() {
+        return Ok(EtcdStart::Join { founded_s, members });
     }
     survey.require_all_answers()?;
     let first = &survey.0[0].0;
-    match survey.hosts_with(|it| it.has_keys).first() {
+    match survey.host_with_keys() {
         None if first == own_host => Ok(EtcdStart::Found),
         None => Err(format!("all hosts are empty; waiting for {first} to begin the cluster")),
         // The cluster has grown to three machines. The NameNode copies its file into etcd.
@@ -291,12 +353,13 @@ fn plan(own_host: &str, has_namenode_file: bool, survey: &Survey) -> Result<Etcd
 
 #[cfg(test)]
 mod tests {
-    use super::super::machine_state::{MachineData, StateError};
+    use super::super::machine_state::StateError;
     use super::*;
 
-    const EMPTY: Option<MachineData> = Some(MachineData { has_keys: false, has_etcd: false });
-    const KEYS: Option<MachineData> = Some(MachineData { has_keys: true, has_etcd: false });
-    const ETCD: Option<MachineData> = Some(MachineData { has_keys: false, has_etcd: true });
+    const EMPTY: Option<MachineData> = Some(MachineData { has_keys: false, etcd_founded_s: None });
+    const KEYS: Option<MachineData> = Some(MachineData { has_keys: true, etcd_founded_s: None });
+    const ETCD: Option<MachineData> =
+        Some(MachineData { has_keys: false, etcd_founded_s: Some(1) });
 
     /// Returns a survey of the hosts a, b, c and so on. `None` stands for a host that does not answer.
     fn survey_of(answers: &[Option<MachineData>]) -> Survey {
@@ -320,7 +383,10 @@ mod tests {
     fn a_cluster_that_grows_to_three_machines_founds_etcd_unless_one_may_exist() {
         let plan = |answers| plan("a", true, &survey_of(answers));
         assert_eq!(plan(&[KEYS, KEYS, EMPTY]), Ok(EtcdStart::Found));
-        assert_eq!(plan(&[KEYS, None, ETCD]), Ok(EtcdStart::Join(vec!["c".into()])));
+        assert_eq!(
+            plan(&[KEYS, None, ETCD]),
+            Ok(EtcdStart::Join { founded_s: 1, members: vec!["c".into()] })
+        );
         assert!(plan(&[KEYS, None, EMPTY]).unwrap_err().contains("b does not answer"));
     }
 }

@@ -25,7 +25,7 @@ const PORT_WAIT_MS: u64 = 3000;
 const DATANODE_DEFAULTS: [(&str, &str); 2] = [
     // A command waits through a takeover, even if etcd needs several rounds to elect its leader.
     ("forward_timeout_ms", "15000"),
-    // The leader's lease lasts 2 s, so the node looks for the next leader by the time that there is one.
+    // Equal to the leader's lease, so the DataNode looks for a new leader as soon as one can exist.
     ("namenode_timeout_ms", "2000"),
 ];
 
@@ -58,7 +58,7 @@ impl Machine {
         })?;
         let annulet = std::env::current_exe()
             .map_err(|error| CliError::Failed(format!("cannot find this program: {error}")))?;
-        Ok(Self { listen_ip: listen_ip(&host), cluster, host, secret, annulet })
+        Ok(Self { listen_ip: listen_ip(&host, &cluster.hosts), cluster, host, secret, annulet })
     }
 
     /// Returns whether this machine runs a NameNode.
@@ -105,15 +105,25 @@ impl Machine {
         self.path("namenode/namenode.redb").exists()
     }
 
-    /// Returns whether etcd has started here as a member. It creates its write-ahead log only when it has joined.
+    /// Returns whether etcd has started here as a member. It creates its write-ahead log only when it has joined. A directory that
+    /// cannot be read counts as data, because an empty machine may be given a new cluster.
     pub(crate) fn has_etcd_data(&self) -> bool {
-        self.path("etcd/member/wal").exists()
+        self.path("etcd/member/wal").try_exists().unwrap_or(true)
     }
 
-    /// Returns whether the DataNode has served in a cluster. Before that, its directory has only the file `identity`.
+    /// Returns the file that says when this machine's etcd was founded. It is written before etcd first starts.
+    pub(crate) fn etcd_founding_file(&self) -> PathBuf {
+        self.path("etcd/founded")
+    }
+
+    /// Returns whether the DataNode has served in a cluster, and so has a log. A directory that cannot be read counts as keys.
     pub(crate) fn has_keys(&self) -> bool {
-        let files = self.path("datanode").read_dir().into_iter().flatten().flatten();
-        files.map(|it| it.path()).any(|it| it.file_stem() != Some("identity".as_ref()))
+        let is_data =
+            |path: PathBuf| path.extension().is_some_and(|it| it == "log" || it == "snapshot");
+        match self.path("datanode").read_dir() {
+            Ok(mut files) => files.any(|file| file.map_or(true, |it| is_data(it.path()))),
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        }
     }
 
     /// Checks that the certificate is valid for this machine, and that its ports are free.
@@ -200,6 +210,7 @@ impl Machine {
         let flags = [
             ("listen", Some(self.listen(ports.namenode))),
             ("announce", Some(with_port(&self.host, ports.namenode))),
+            ("supervised", Some(true.to_string())),
             ("dashboard-listen", ports.dashboard.map(|port| self.listen(port))),
             ("metrics-listen", ports.metrics.map(|port| self.listen(port - 1))),
             ("log-level", log_level.map(str::to_owned)),
@@ -233,7 +244,7 @@ impl Machine {
 
 /// Returns this machine's entry in the list of hosts.
 fn own_host(cluster: &ClusterConfig, args: &MachineArgs) -> CliResult<String> {
-    let list = format!("the hosts in {} ({})", args.config.display(), cluster.hosts.join(", "));
+    let list = format!("{} (hosts: {})", args.config.display(), cluster.hosts.join(", "));
     let add = |host: &str| {
         format!(
             "To add this machine and put it into the certificate, run \"annulet renew --add {host}\" where you ran \"annulet init\", and copy the directory again"
@@ -241,28 +252,32 @@ fn own_host(cluster: &ClusterConfig, args: &MachineArgs) -> CliResult<String> {
     };
     match &args.host {
         Some(host) if cluster.hosts.contains(host) => Ok(host.clone()),
-        Some(host) => Err(CliError::Usage(format!("{host} is none of {list}. {}.", add(host)))),
+        Some(host) => {
+            Err(CliError::Usage(format!("{host} is not listed in {list}. {}.", add(host))))
+        }
         None => match cluster.local_hosts()[..] {
             [host] => Ok(host.to_owned()),
             // The network or DNS may not be ready yet, so a service manager should try again.
             [] => Err(CliError::Failed(format!(
-                "this machine has the address of none of {list}. {}. If it is listed and behind NAT, name its entry with --host or ANNULET_HOST.",
+                "no address of this machine is listed in {list}. {}. If it is listed and behind NAT, name its entry with --host or ANNULET_HOST.",
                 add("ADDRESS")
             ))),
             _ => Err(CliError::Usage(format!(
-                "this machine has the addresses of several of {list}; choose one with --host or ANNULET_HOST"
+                "several addresses of this machine are listed in {list}; choose one with --host or ANNULET_HOST"
             ))),
         },
     }
 }
 
 /// Returns the address on which the machine `host` listens: its own if that is possible, and else every address.
-fn listen_ip(host: &str) -> IpAddr {
-    let is_ipv6 = || (host, 0).to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.is_ipv6()));
+fn listen_ip(host: &str, hosts: &[String]) -> IpAddr {
+    let has_only_ipv6 = |host: &String| {
+        (host.as_str(), 0).to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.is_ipv6()))
+    };
     match local_ip(host) {
         // Debian resolves a machine's own name to 127.0.1.1, which other machines cannot reach.
         Some(ip) if !ip.is_loopback() || tcp::names_loopback(&with_port(host, 1)) => ip,
-        Some(_) | None if is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
+        Some(_) | None if hosts.iter().any(has_only_ipv6) => Ipv6Addr::UNSPECIFIED.into(),
         Some(_) | None => Ipv4Addr::UNSPECIFIED.into(),
     }
 }

@@ -1,14 +1,15 @@
 //! Lets each `annulet server` tell whether its machine has data, and what it waits for.
 //!
-//! The request is `GET /state/NONCE` over HTTP. The answer has a proof under the cluster secret, which covers the nonce, the host and
-//! its data. So nobody without the secret can make a machine look empty, and a wrong secret is noticed before anything is formed.
+//! The request is `GET /state/NONCE/PROOF` over HTTP, and both sides prove the cluster secret. The proof in the answer covers the
+//! nonce, the host and its state. So nobody without the secret can make a machine look empty, and a wrong secret is noticed before
+//! anything is formed. Only a caller with a valid proof is told the problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use annulet_net::secret::Secret;
+use annulet_net::secret::{Secret, constant_time_eq};
 use annulet_net::tls::TlsContext;
 use annulet_net::{http, random, tcp};
 use serde::{Deserialize, Serialize};
@@ -28,13 +29,16 @@ const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) struct MachineData {
     /// Whether its DataNode has served in a cluster.
     pub(crate) has_keys: bool,
-    /// Whether it has the data of a member of etcd.
-    pub(crate) has_etcd: bool,
+    /// If it has the data of a member of etcd: when that etcd was founded, in Unix seconds. A later etcd has a higher number.
+    pub(crate) etcd_founded_s: Option<u64>,
 }
 
 impl MachineData {
-    fn of(machine: &Machine) -> Self {
-        Self { has_keys: machine.has_keys(), has_etcd: machine.has_etcd_data() }
+    pub(crate) fn of(machine: &Machine) -> Self {
+        let founded_s = || std::fs::read_to_string(machine.etcd_founding_file()).ok()?.parse().ok();
+        // If the time is unknown, this machine's etcd counts as the oldest, and so stops no other machine.
+        let etcd_founded_s = machine.has_etcd_data().then(|| founded_s().unwrap_or(0));
+        Self { has_keys: machine.has_keys(), etcd_founded_s }
     }
 }
 
@@ -55,10 +59,19 @@ impl Survey {
         Self(data)
     }
 
-    /// Returns the hosts that have answered with such data.
-    pub(crate) fn hosts_with(&self, is_wanted: fn(&MachineData) -> bool) -> Vec<String> {
-        let hosts = self.0.iter().filter(|(_, answer)| answer.as_ref().is_ok_and(is_wanted));
-        hosts.map(|(host, _)| host.clone()).collect()
+    /// Returns the first host that has answered that it has keys.
+    pub(crate) fn host_with_keys(&self) -> Option<&str> {
+        let has_keys =
+            |it: &&(_, Result<MachineData, _>)| it.1.as_ref().is_ok_and(|it| it.has_keys);
+        self.0.iter().find(has_keys).map(|(host, _)| host.as_str())
+    }
+
+    /// Returns when the latest etcd was founded, and the hosts that have its data.
+    pub(crate) fn latest_etcd(&self) -> Option<(u64, Vec<String>)> {
+        let founded_s = |answer: &Result<MachineData, _>| answer.as_ref().ok()?.etcd_founded_s;
+        let latest_s = self.0.iter().filter_map(|(_, answer)| founded_s(answer)).max()?;
+        let members = self.0.iter().filter(|(_, answer)| founded_s(answer) == Some(latest_s));
+        Some((latest_s, members.map(|(host, _)| host.clone()).collect()))
     }
 
     /// Checks that every host has answered, as a new cluster requires. The error names the others, with the remedy.
@@ -112,8 +125,10 @@ pub(crate) struct Problems(Arc<Mutex<BTreeMap<&'static str, String>>>);
 impl Problems {
     /// Notes why a process does not run, and logs that unless it is known.
     pub(crate) fn report(&self, process: &'static str, problem: String) {
-        let is_new = self.lock().values().all(|known| *known != problem);
-        self.lock().insert(process, problem.clone());
+        let mut problems = self.lock();
+        let is_new = problems.values().all(|known| *known != problem);
+        problems.insert(process, problem.clone());
+        drop(problems);
         if is_new {
             tracing::warn!("{problem}");
         }
@@ -136,19 +151,30 @@ pub(crate) fn serve(machine: Arc<Machine>, problems: Problems) -> io::Result<wat
     let port = tcp::reserve(&machine.listen(machine.cluster.ports.server))?;
     let (handle, stop) = watch::channel(false);
     http::serve(port, &TlsContext::default(), stop, move |path| {
-        let nonce = path.strip_prefix("/state/")?;
-        let data = MachineData::of(&machine);
-        let proofs = proofs(&machine.secret, &machine.host, data, nonce);
-        let problems = problems.lock().values().cloned().collect();
-        let state = MachineState { data, problems, proofs };
+        let (nonce, proof) = path.strip_prefix("/state/")?.split_once('/')?;
+        let is_valid = |it: &String| constant_time_eq(it.as_bytes(), proof.as_bytes());
+        let mut state = MachineState {
+            data: MachineData::of(&machine),
+            problems: BTreeSet::new(),
+            proofs: Vec::new(),
+        };
+        if request_proofs(&machine.secret, nonce).iter().any(is_valid) {
+            state.problems.extend(problems.lock().values().cloned());
+        }
+        state.proofs = answer_proofs(&machine.secret, &machine.host, &state, nonce);
         serde_json::to_string(&state).ok().map(http::Response::ok)
     })?;
     Ok(handle)
 }
 
-fn proofs(secret: &Secret, host: &str, data: MachineData, nonce: &str) -> Vec<String> {
-    secret
-        .fingerprints(&format!("machine state {host} {} {} {nonce}", data.has_keys, data.has_etcd))
+fn request_proofs(secret: &Secret, nonce: &str) -> Vec<String> {
+    secret.fingerprints(&format!("machine state request {nonce}"))
+}
+
+fn answer_proofs(secret: &Secret, host: &str, state: &MachineState, nonce: &str) -> Vec<String> {
+    let MachineState { data: MachineData { has_keys, etcd_founded_s }, problems, .. } = state;
+    let content = serde_json::json!([nonce, host, has_keys, etcd_founded_s, problems]);
+    secret.fingerprints(&format!("machine state answer {content}"))
 }
 
 /// Asks these hosts at once, and returns their answers in the same order.
@@ -170,7 +196,8 @@ async fn ask_one(host: String, port: u16, secret: Secret) -> Result<MachineState
     let nonce = format!("{:032x}", random::u128());
     let request = async {
         let mut stream = tokio::net::TcpStream::connect((&*host, port)).await?;
-        stream.write_all(format!("GET /state/{nonce} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        let proof = request_proofs(&secret, &nonce).swap_remove(0);
+        stream.write_all(format!("GET /state/{nonce}/{proof} HTTP/1.0\r\n\r\n").as_bytes()).await?;
         let mut response = String::new();
         stream.take(ANSWER_BYTES_MAX).read_to_string(&mut response).await?;
         let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
@@ -180,7 +207,7 @@ async fn ask_one(host: String, port: u16, secret: Secret) -> Result<MachineState
     let state: MachineState = answer
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         .map_err(|error| StateError::Unreachable(format!("{}: {error}", with_port(&host, port))))?;
-    match proofs(&secret, &host, state.data, &nonce).iter().any(|it| state.proofs.contains(it)) {
+    match answer_proofs(&secret, &host, &state, &nonce).iter().any(|it| state.proofs.contains(it)) {
         true => Ok(state),
         false => Err(StateError::WrongSecret),
     }
@@ -206,7 +233,7 @@ pub(crate) async fn describe_outage(cluster: &ClusterConfig) -> String {
             ),
         }
     }
-    let has_etcd = |state: &MachineState| state.data.has_etcd;
+    let has_etcd = |state: &MachineState| state.data.etcd_founded_s.is_some();
     let members = Vec::from_iter(answers.iter().filter(|it| it.1.as_ref().is_ok_and(has_etcd)));
     if let [(survivor, _)] = members[..] {
         lines.push(format!(

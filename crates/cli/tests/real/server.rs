@@ -239,6 +239,9 @@ fn the_commands_of_a_member_need_no_flags_and_a_host_joins_with_tls() {
 
     cluster.succeed(&["drain", &format!("127.0.0.3:{}", cluster.port())]);
     assert!(cluster.servers.get_mut(&3).unwrap().wait_for_exit(PATIENCE).success());
+    assert_fails(&mut cluster.command(&["renew", "--remove", "127.0.0.2"]), "runs a NameNode");
+    cluster.succeed(&["renew", "--remove", "127.0.0.3"]);
+    assert_fails(&mut cluster.on(3, &["server"]), "127.0.0.3 is not listed");
 }
 
 #[test]
@@ -311,6 +314,56 @@ fn two_wiped_machines_wait_for_the_third_and_recover_continues_with_its_keys() {
     cluster.wait_until_whole();
     let kept = cluster.increment(2).into_iter().filter(|it| *it == 2).count();
     assert!((KEYS * 6 / 10..KEYS * 3 / 4).contains(&kept), "{kept} of {KEYS} keys are left");
+}
+
+#[test]
+fn machines_that_recover_has_given_up_stop_when_they_return_with_their_disks() {
+    let mut cluster = Machines::three();
+    [2, 3].into_iter().for_each(|machine| cluster.kill(machine));
+    wait::until("the recovery", PATIENCE, || {
+        output(&mut cluster.on(4, &["recover", "--yes"])).status.success()
+    });
+    let values = cluster.increment(4);
+    for machine in [2, 3] {
+        assert_fails(&mut cluster.on(machine, &["server"]), "has given this machine up");
+    }
+    assert_eq!(cluster.increment(4), Vec::from_iter(values.iter().map(|it| it + 1)));
+}
+
+#[test]
+fn a_cluster_that_has_lost_only_the_data_of_etcd_recovers_with_all_keys() {
+    let mut cluster = Machines::three();
+    cluster.servers.values().for_each(|server| server.signal(Signal::KILL));
+    for machine in 2..=4 {
+        cluster.kill(machine);
+        fs::remove_dir_all(cluster.path(&format!("data-{machine}/etcd"))).unwrap();
+    }
+    (2..=4).for_each(|machine| cluster.start(machine));
+    cluster.wait_for_status(&["no host has data of etcd"]);
+    let recovery = output(&mut cluster.on(3, &["recover", "--yes"]));
+    assert!(recovery.status.success(), "{}", text(&recovery));
+    cluster.wait_until_whole();
+    assert_eq!(cluster.increment(2), [2; KEYS]);
+}
+
+#[test]
+fn a_second_member_that_fails_after_it_was_added_still_joins_etcd() {
+    let mut cluster = Machines::init(&[2, 3, 4], &["--no-tls"]);
+    cluster.start(2);
+    // These two are added to etcd, which then has no quorum, and their etcd cannot start.
+    for machine in [3, 4] {
+        let mut command = cluster.on(machine, &["server"]);
+        command.env("ETCD_ELECTION_TIMEOUT", "1");
+        cluster
+            .servers
+            .insert(machine, Process::spawn(cluster.directory.path(), "broken", &mut command));
+    }
+    cluster.wait_for_status(&["etcd has failed", "has no quorum"]);
+    for machine in [3, 4] {
+        cluster.kill(machine);
+        cluster.start(machine);
+    }
+    cluster.wait_until_whole();
 }
 
 #[test]

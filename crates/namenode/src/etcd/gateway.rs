@@ -22,6 +22,9 @@ use crate::{Config, ConfigError};
 /// The longest response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
+/// The path of the request for the members.
+const MEMBER_LIST: &str = "cluster/member/list";
+
 /// Status codes of gRPC.
 const INVALID_ARGUMENT: i64 = 3;
 const NOT_FOUND: i64 = 5;
@@ -106,12 +109,12 @@ impl Gateway {
         })
     }
 
-    /// Returns the members of etcd.
+    /// Returns the members of etcd as the member in use knows them, also while it has no leader.
     ///
     /// # Errors
-    /// When the member in use does not answer, or has no leader.
+    /// When the member in use does not answer.
     pub fn members(&self) -> Result<Vec<EtcdMember>, RemoteError> {
-        let response = self.call("cluster/member/list", &json!({}), None)?;
+        let response = self.call(MEMBER_LIST, &json!({}), None)?;
         let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
         let member = |it: &Value| EtcdMember {
             id: text(&it["ID"]),
@@ -187,11 +190,12 @@ impl Gateway {
         request: &Value,
         token: Option<&str>,
     ) -> Result<Value, Failure> {
-        // A member without a leader refuses at once, instead of waiting for one.
-        let mut builder = self
-            .agent
-            .post(format!("{endpoint}/v3/{path}"))
-            .header("Grpc-Metadata-Hasleader", "true");
+        let mut builder = self.agent.post(format!("{endpoint}/v3/{path}"));
+        // A member without a leader refuses at once, instead of waiting for one. But a second member that was added and has not
+        // started is what keeps etcd from having a leader, and that member needs the list to start.
+        if path != MEMBER_LIST {
+            builder = builder.header("Grpc-Metadata-Hasleader", "true");
+        }
         if let Some(token) = token {
             builder = builder.header("Authorization", token);
         }
