@@ -15,7 +15,7 @@ NESTING = ["--capability=all", "--system-call-filter=@keyring bpf"]
 
 
 def check(annulet):
-    _, start = documented_commands("Compose")
+    [start] = documented_commands("Compose")
     plugin = programs.from_conda_forge("docker-compose", "docker-compose=2.40.1")
     image = containers.build_image(annulet, "latest")
     with boot("docker.io", "dbus", "curl", nspawn_options=NESTING) as machine:

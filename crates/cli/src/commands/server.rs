@@ -1,5 +1,6 @@
 //! `annulet server`: runs the DataNode, the NameNode and etcd of one machine as child processes.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -164,10 +165,12 @@ impl Server<'_> {
         let machine = self.machine;
         let command = machine.namenode_command(&local_etcd.namenode_flags(), self.log_level);
         loop {
+            let has_vote = Cell::new(false);
             tokio::select! {
-                never = self.run_etcd(local_etcd, etcd) => match never {},
+                never = self.run_etcd(local_etcd, etcd, &has_vote) => match never {},
                 never = async {
-                    until(|| machine.has_etcd_data()).await;
+                    // A learner refuses the requests of a NameNode.
+                    until(|| has_vote.get()).await;
                     self.run_namenode(namenode, &command).await
                 } => match never {},
                 () = until(|| fs::remove_file(machine.recovery_request()).is_ok()) => {}
@@ -181,7 +184,13 @@ impl Server<'_> {
         }
     }
 
-    async fn run_etcd(&self, local_etcd: &LocalEtcd, etcd: &mut ChildProcess) -> Infallible {
+    /// Runs etcd, and sets `has_vote` when it first serves as a voting member.
+    async fn run_etcd(
+        &self,
+        local_etcd: &LocalEtcd,
+        etcd: &mut ChildProcess,
+        has_vote: &Cell<bool>,
+    ) -> Infallible {
         loop {
             let command = match local_etcd.next_command().await {
                 Ok(command) => command,
@@ -191,9 +200,20 @@ impl Server<'_> {
                     continue;
                 }
             };
-            self.problems.clear(ETCD);
+            self.problems.note(ETCD, "etcd has started, and waits for a majority of its members");
+            let get_vote = async {
+                local_etcd.until_voting().await;
+                self.problems.clear(ETCD);
+                has_vote.set(true);
+                std::future::pending().await
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = etcd.run(&command) => outcome,
+                outcome = get_vote => outcome,
+            };
             // etcd ends without an error when its member was removed.
-            let problem = etcd.run(&command).await.err().unwrap_or("etcd has ended".to_owned());
+            let problem = outcome.err().unwrap_or("etcd has ended".to_owned());
             self.problems.report(ETCD, format!(
                 "{problem}; if that repeats on this machine only, move {} away, and the machine joins etcd again",
                 self.machine.path(ETCD).display()

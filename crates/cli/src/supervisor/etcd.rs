@@ -1,7 +1,8 @@
 //! Makes this machine a member of etcd.
 //!
 //! A machine with etcd's data simply starts. Without it, the machine *joins*: it removes the member whose place it takes, and adds
-//! itself. So a new machine and a replaced one take the same path. Only the first member of a cluster *founds* etcd instead.
+//! itself as a learner. A learner gets its vote only when it has caught up, and etcd has at most one. So a join that fails costs no
+//! quorum, and machines join one at a time. A new machine and a replaced one take the same path. Only the first member of a cluster *founds* etcd instead.
 //!
 //! Invariant: there is one etcd. Only the first host founds it, and only when every host has proved that it has no data of etcd.
 //! The exception is `annulet recover`, by which an operator says that the other members are gone. If they return nevertheless, they
@@ -39,6 +40,8 @@ const DEFAULT_FLAGS: [(&str, &str); 6] = [
     ("log-level", "error"),
 ];
 
+/// How often a member that has started asks for its vote.
+const VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a member checks that there is no later etcd.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -197,19 +200,55 @@ impl LocalEtcd {
         }
     }
 
-    /// Makes this machine a member by requests to the member on `host`. Each step can be repeated after a failure.
-    async fn join_through(&self, host: &str) -> Result<ChildCommand, String> {
-        let cluster = &self.machine.cluster;
+    /// Waits until this machine's running member has a vote, and asks the other members for one while it is a learner.
+    pub(crate) async fn until_voting(&self) {
+        let Machine { cluster, host, .. } = &*self.machine;
+        let local = self.machine.local_address(cluster.ports.etcd_client);
+        loop {
+            match self.request(local.clone(), Gateway::learner_id).await {
+                Ok(None) => return,
+                Ok(Some(id)) => {
+                    for other in cluster.namenode_hosts().iter().filter(|it| *it != host) {
+                        let id = id.clone();
+                        let address = with_port(other, cluster.ports.etcd_client);
+                        if self.request(address, move |it| it.promote_learner(&id)).await.is_ok() {
+                            tracing::info!("this machine has a vote in etcd");
+                            break;
+                        }
+                    }
+                }
+                // etcd is starting, or has no quorum.
+                Err(_) => {}
+            }
+            tokio::time::sleep(VOTE_INTERVAL).await;
+        }
+    }
+
+    /// Sends a request to the member at `address`, on a thread that may block.
+    async fn request<T: Send + 'static>(
+        &self,
+        address: String,
+        call: impl FnOnce(&Gateway) -> Result<T, RemoteError> + Send + 'static,
+    ) -> Result<T, RemoteError> {
         let config = annulet_namenode::Config {
-            etcd: Some(with_port(host, cluster.ports.etcd_client)),
+            etcd: Some(address),
             etcd_ca_cert_file: Some(self.ca_file.clone()),
             etcd_cert_file: Some(self.cert_file.clone()),
-            etcd_key_file: Some(cluster.etcd_key_file.clone()),
+            etcd_key_file: Some(self.machine.cluster.etcd_key_file.clone()),
             // A request may take half of this time.
             etcd_lease_s: 6,
             ..Default::default()
         };
-        let etcd = Arc::new(Gateway::new(&config).map_err(|error| error.to_string())?);
+        let etcd =
+            Gateway::new(&config).map_err(|it| RemoteError::Misconfigured(it.to_string()))?;
+        let outcome = task::spawn_on_disk(move || call(&etcd)).await;
+        outcome.unwrap_or_else(|error| Err(RemoteError::Unavailable(error.to_string())))
+    }
+
+    /// Makes this machine a learner by requests to the member on `host`. After a failure at any step, the next attempt starts over.
+    async fn join_through(&self, host: &str) -> Result<ChildCommand, String> {
+        let cluster = &self.machine.cluster;
+        let address = || with_port(host, cluster.ports.etcd_client);
         let refused = |error: RemoteError| match error {
             RemoteError::Misconfigured(text) if text.starts_with("TLS") => format!(
                 "etcd on {host} refuses this machine's etcd.key; copy the same directory of \"annulet init\" to all machines"
@@ -228,20 +267,24 @@ impl LocalEtcd {
                     "etcd on {host} accepts a new member only after all its members have been connected for 5 s"
                 )
             }
+            RemoteError::Misconfigured(text) if text.contains("learner") => {
+                format!("etcd on {host} waits until another machine has finished joining")
+            }
             error => error.to_string(),
         };
-        let members = request(&etcd, Gateway::members).await.map_err(refused)?;
+        let members = self.request(address(), Gateway::members).await.map_err(refused)?;
 
         let own_url = self.peer_url(&self.machine.host);
         let listed = Vec::from_iter(cluster.namenode_hosts().iter().map(|it| self.peer_url(it)));
-        // A member that has started here has lost its disk, and with it its votes. It must not return under the same id.
-        let is_replaced = |it: &EtcdMember| match it.peer_url == own_url {
-            true => !it.name.is_empty(),
-            false => !listed.contains(&it.peer_url),
-        };
+        // A member at this address has lost its disk, and with it its votes. It must not return under the same id.
+        let is_replaced =
+            |it: &EtcdMember| it.peer_url == own_url || !listed.contains(&it.peer_url);
         let (replaced, kept): (Vec<_>, Vec<_>) = members.into_iter().partition(is_replaced);
         // This machine's list of hosts may be out of date, so it removes no member whose machine still runs.
-        let others = replaced.iter().filter(|it| it.peer_url != own_url).map(|it| it.name.clone());
+        let others = replaced.iter().filter(|it| it.peer_url != own_url).filter_map(|it| {
+            let (host, _port) = it.peer_url.strip_prefix("https://")?.rsplit_once(':')?;
+            Some(host.trim_matches(['[', ']']).to_owned())
+        });
         let answers = machine_state::ask(others, cluster.ports.server, &self.machine.secret).await;
         if let Some((running, _)) = answers.iter().find(|(_, answer)| answer.is_ok()) {
             return Err(format!(
@@ -249,14 +292,13 @@ impl LocalEtcd {
             ));
         }
         for member in replaced {
-            tracing::info!("removing the lost member {} from etcd", member.peer_url);
-            request(&etcd, move |it| it.remove_member(&member)).await.map_err(refused)?;
+            let url = member.peer_url.clone();
+            self.request(address(), move |it| it.remove_member(&member)).await.map_err(refused)?;
+            tracing::info!("removed the lost member {url} from etcd");
         }
-        if kept.iter().all(|it| it.peer_url != own_url) {
-            let url = own_url.clone();
-            request(&etcd, move |it| it.add_member(&url)).await.map_err(refused)?;
-            tracing::info!("this machine is added to etcd");
-        }
+        let url = own_url.clone();
+        self.request(address(), move |it| it.add_learner(&url)).await.map_err(refused)?;
+        tracing::info!("this machine is added to etcd");
         let is_member = |url: &String| *url == own_url || kept.iter().any(|it| it.peer_url == *url);
         let hosts = cluster.namenode_hosts().iter().zip(&listed).filter(|(_, url)| is_member(url));
         let list = Vec::from_iter(hosts.map(|(host, url)| format!("{host}={url}"))).join(",");
@@ -309,16 +351,6 @@ impl LocalEtcd {
         }
         command
     }
-}
-
-/// Sends a request to etcd on a thread that may block.
-async fn request<T: Send + 'static>(
-    etcd: &Arc<Gateway>,
-    call: impl FnOnce(&Gateway) -> Result<T, RemoteError> + Send + 'static,
-) -> Result<T, RemoteError> {
-    let etcd = Arc::clone(etcd);
-    let outcome = task::spawn_on_disk(move || call(&etcd)).await;
-    outcome.unwrap_or_else(|error| Err(RemoteError::Unavailable(error.to_string())))
 }
 
 /// How a machine without etcd's data becomes a member.

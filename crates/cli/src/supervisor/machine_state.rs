@@ -134,6 +134,11 @@ impl Problems {
         }
     }
 
+    /// Notes a wait that is usually short, without logging it.
+    pub(crate) fn note(&self, process: &'static str, wait: &str) {
+        self.lock().insert(process, wait.to_owned());
+    }
+
     pub(crate) fn clear(&self, process: &'static str) {
         self.lock().remove(process);
     }

@@ -347,10 +347,10 @@ fn a_cluster_that_has_lost_only_the_data_of_etcd_recovers_with_all_keys() {
 }
 
 #[test]
-fn a_second_member_that_fails_after_it_was_added_still_joins_etcd() {
+fn members_that_fail_after_they_were_added_cost_no_quorum_and_join_later() {
     let mut cluster = Machines::init(&[2, 3, 4], &["--no-tls"]);
     cluster.start(2);
-    // These two are added to etcd, which then has no quorum, and their etcd cannot start.
+    // The etcd of these two cannot start.
     for machine in [3, 4] {
         let mut command = cluster.on(machine, &["server"]);
         command.env("ETCD_ELECTION_TIMEOUT", "1");
@@ -358,7 +358,10 @@ fn a_second_member_that_fails_after_it_was_added_still_joins_etcd() {
             .servers
             .insert(machine, Process::spawn(cluster.directory.path(), "broken", &mut command));
     }
-    cluster.wait_for_status(&["etcd has failed", "has no quorum"]);
+    wait::until("one is added", PATIENCE, || {
+        cluster.servers.values().any(|server| server.log().contains("etcd has failed"))
+    });
+    cluster.wait_for_status(&["\nsettled\n", "3 members", "no stand-by"]);
     for machine in [3, 4] {
         cluster.kill(machine);
         cluster.start(machine);

@@ -22,9 +22,6 @@ use crate::{Config, ConfigError};
 /// The longest response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
-/// The path of the request for the members.
-const MEMBER_LIST: &str = "cluster/member/list";
-
 /// Status codes of gRPC.
 const INVALID_ARGUMENT: i64 = 3;
 const NOT_FOUND: i64 = 5;
@@ -58,8 +55,6 @@ impl fmt::Debug for Gateway {
 pub struct EtcdMember {
     /// The id that etcd has given to the member, in decimal digits.
     pub id: String,
-    /// The member's name; empty if it was added and has not started yet.
-    pub name: String,
     /// The URL at which the other members reach it.
     pub peer_url: String,
 }
@@ -109,27 +104,43 @@ impl Gateway {
         })
     }
 
-    /// Returns the members of etcd as the member in use knows them, also while it has no leader.
+    /// Returns the members of etcd.
     ///
     /// # Errors
-    /// When the member in use does not answer.
+    /// When the member in use does not answer, or has no leader.
     pub fn members(&self) -> Result<Vec<EtcdMember>, RemoteError> {
-        let response = self.call(MEMBER_LIST, &json!({}), None)?;
+        let response = self.call("cluster/member/list", &json!({}), None)?;
         let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
-        let member = |it: &Value| EtcdMember {
-            id: text(&it["ID"]),
-            name: text(&it["name"]),
-            peer_url: text(&it["peerURLs"][0]),
-        };
+        let member =
+            |it: &Value| EtcdMember { id: text(&it["ID"]), peer_url: text(&it["peerURLs"][0]) };
         Ok(elements(&response["members"]).map(member).collect())
     }
 
-    /// Adds a member, which must then be started.
+    /// Adds a learner: a member that has no vote until it is promoted, so that the quorum does not depend on its start.
     ///
     /// # Errors
-    /// When etcd has no quorum, or not all of its members have been connected for five seconds.
-    pub fn add_member(&self, peer_url: &str) -> Result<(), RemoteError> {
-        self.call("cluster/member/add", &json!({ "peerURLs": [peer_url] }), None).map(drop)
+    /// When etcd has no quorum or has a learner already, or not all of its members have been connected for five seconds.
+    pub fn add_learner(&self, peer_url: &str) -> Result<(), RemoteError> {
+        let request = json!({ "peerURLs": [peer_url], "isLearner": true });
+        self.call("cluster/member/add", &request, None).map(drop)
+    }
+
+    /// Returns the id of the member in use if it is a learner, and `None` if it has a vote.
+    ///
+    /// # Errors
+    /// When the member does not answer, or has no leader.
+    pub fn learner_id(&self) -> Result<Option<String>, RemoteError> {
+        let status = self.call("maintenance/status", &json!({}), None)?;
+        let id = status["header"]["member_id"].as_str().unwrap_or_default();
+        Ok((status["isLearner"] == true).then(|| id.to_owned()))
+    }
+
+    /// Gives a learner a vote. The member in use must have one itself.
+    ///
+    /// # Errors
+    /// When etcd has no quorum, or the learner has not caught up yet.
+    pub fn promote_learner(&self, id: &str) -> Result<(), RemoteError> {
+        self.call("cluster/member/promote", &json!({ "ID": id }), None).map(drop)
     }
 
     /// Removes a member. One that is removed already is no error.
@@ -190,12 +201,11 @@ impl Gateway {
         request: &Value,
         token: Option<&str>,
     ) -> Result<Value, Failure> {
-        let mut builder = self.agent.post(format!("{endpoint}/v3/{path}"));
-        // A member without a leader refuses at once, instead of waiting for one. But a second member that was added and has not
-        // started is what keeps etcd from having a leader, and that member needs the list to start.
-        if path != MEMBER_LIST {
-            builder = builder.header("Grpc-Metadata-Hasleader", "true");
-        }
+        // A member without a leader refuses at once, instead of waiting for one.
+        let mut builder = self
+            .agent
+            .post(format!("{endpoint}/v3/{path}"))
+            .header("Grpc-Metadata-Hasleader", "true");
         if let Some(token) = token {
             builder = builder.header("Authorization", token);
         }
