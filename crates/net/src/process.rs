@@ -1,16 +1,18 @@
-//! Statistics of this process and machine from the operating system and the allocator, for INFO.
+//! Statistics of this process and machine from the operating system and the allocator, and signals between a parent and its children.
 
 mod memory_limit;
 
 use std::io::Read;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use rustix::process::{Pid, Signal};
+
 use crate::clock;
 
 pub use memory_limit::{memory_limit_bytes, reserve_memory};
 
 /// The number of SIGXFSZ, which a process gets for a write beyond its limit on the size of files.
-pub const FILE_SIZE_SIGNAL: i32 = rustix::process::Signal::XFSZ.as_raw();
+pub const FILE_SIZE_SIGNAL: i32 = Signal::XFSZ.as_raw();
 
 /// The least time between two reads of the allocator's statistics, which have to be summed over all threads.
 const ALLOCATOR_INTERVAL_MS: u64 = 1000;
@@ -26,6 +28,20 @@ pub struct AllocatorStats {
     pub active_bytes: u64,
     /// Bytes of all pages that the allocator holds, including its own data and free pages that it has not returned yet.
     pub resident_bytes: u64,
+}
+
+/// Sends SIGTERM to a child, which must not have been reaped: its process id could then be that of another process.
+pub fn terminate(child: &std::process::Child) {
+    // This fails only if the child has ended.
+    let _ = rustix::process::kill_process(Pid::from_child(child), Signal::TERM);
+}
+
+/// Makes the kernel kill this process when the thread ends that has started it. This also holds after `exec`.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn die_with_parent() -> std::io::Result<()> {
+    Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
 /// Returns the process id.

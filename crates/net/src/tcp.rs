@@ -59,6 +59,12 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// Returns the IP addresses of a host from the operating system, or none if the host is unknown. Blocks.
+pub fn ip_addresses(host: &str) -> Vec<std::net::IpAddr> {
+    let resolved = std::net::ToSocketAddrs::to_socket_addrs(&(host, 0));
+    resolved.into_iter().flatten().map(|it| it.ip()).collect()
+}
+
 /// Connects to `address` ("host:port") within `timeout`.
 ///
 /// # Errors

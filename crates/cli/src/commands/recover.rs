@@ -77,7 +77,7 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
             Err(error @ StateError::WrongSecret) => return Err(error.describe(&host)),
             Ok(data) if data.etcd_founded_s.is_some() && host != machine.host => members.push(host),
             Ok(data) if data.has_keys => {}
-            Ok(_) | Err(StateError::Unreachable(_)) => lost.push(host),
+            Ok(_) | Err(StateError::Unreachable { .. }) => lost.push(host),
         }
     }
     if AdminClient::connect(admin).await.is_ok() {

@@ -3,12 +3,13 @@
 //! The file lists the hosts, and may have any setting of a DataNode or a NameNode, except for those that follow from the list.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use annulet_datanode::Config as DataNodeConfig;
 use annulet_namenode::Config as NameNodeConfig;
 use annulet_net::settings::SettingsTable;
+use annulet_net::tcp;
 use serde::de::DeserializeOwned;
 
 use super::{ConfigSource, parse_table, read_file, values_as_text};
@@ -242,8 +243,8 @@ pub(crate) fn with_port(host: &str, port: u16) -> String {
 
 /// Returns an IP address of `host` that belongs to this machine, an IPv4 address first. Blocks while it resolves a name.
 pub(crate) fn local_ip(host: &str) -> Option<IpAddr> {
-    let addresses = (host, 0).to_socket_addrs().ok()?;
-    addresses.filter(|it| UdpSocket::bind(it).is_ok()).map(|it| it.ip()).min()
+    let is_local = |ip: &IpAddr| tcp::reserve(&SocketAddr::new(*ip, 0).to_string()).is_ok();
+    tcp::ip_addresses(host).into_iter().filter(is_local).min()
 }
 
 #[cfg(test)]

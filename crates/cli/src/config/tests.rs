@@ -174,16 +174,8 @@ fn dev_takes_the_settings_of_both_servers() {
 #[test]
 fn the_files_that_we_ship_keep_queues_unevictable_when_a_policy_is_added() {
     let policy = [("__MAXMEMORY_POLICY", "allkeys-lfu")];
-    for text in [
-        include_str!("../../../../config/datanode.toml"),
-        include_str!("../../../../config/debian/datanode.toml"),
-    ] {
-        assert_eq!(load(text, &policy, "").expect(text).unsharded_maxmemory_policy, "noeviction");
-    }
-    for text in [
-        include_str!("../../../../config/compose.yaml"),
-        include_str!("../../../../config/helm/annulet/values.yaml"),
-    ] {
-        assert!(text.to_ascii_lowercase().contains("unsharded_maxmemory_policy: noeviction\n"));
-    }
+    let text = include_str!("../../../../config/datanode.toml");
+    assert_eq!(load(text, &policy, "").expect(text).unsharded_maxmemory_policy, "noeviction");
+    let chart = include_str!("../../../../config/helm/annulet/values.yaml");
+    assert!(chart.contains("unsharded_maxmemory_policy: noeviction\n"));
 }

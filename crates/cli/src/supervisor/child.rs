@@ -1,7 +1,6 @@
 //! A child process whose output goes to the log, and which never outlives its parent.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -9,8 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use annulet_net::{Backoff, clock};
-use rustix::process::{Pid, Signal};
+use annulet_net::{Backoff, clock, process};
 
 use crate::args::RunChildArgs;
 use crate::error::CliError;
@@ -89,21 +87,17 @@ impl ChildProcess {
     /// # Errors
     /// When the process was killed, or has ended with an error.
     pub(crate) async fn stop(&mut self, timeout: Duration) -> Result<(), String> {
-        self.signal(Signal::TERM);
+        // The process id is still the child's, because `wait` forgets a child as soon as it has reaped it.
+        if let Some((child, _)) = &self.running {
+            process::terminate(child);
+        }
         match tokio::time::timeout(timeout, self.wait()).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                self.signal(Signal::KILL);
+                let _ = self.running.as_mut().map(|(child, _)| child.kill());
                 let _ = self.wait().await;
                 Err(format!("{} did not stop within {timeout:?}, and was killed", self.name))
             }
-        }
-    }
-
-    fn signal(&self, signal: Signal) {
-        // The process id is still the child's, because `wait` forgets a child as soon as it has reaped it.
-        if let Some((child, _)) = &self.running {
-            let _ = rustix::process::kill_process(Pid::from_child(child), signal);
         }
     }
 
@@ -112,7 +106,7 @@ impl ChildProcess {
         let name = self.name;
         let copier = std::thread::Builder::new().spawn(move || copy_to_log(name, output))?;
         let mut command = Command::new(&self.annulet);
-        command.args(["run-child", &std::process::id().to_string()]);
+        command.args(["run-child", &process::id().to_string()]);
         command.arg(&child.program).arg("--").args(&child.arguments);
         command.envs(child.default_variables.iter().filter(|it| std::env::var_os(it.0).is_none()));
         for variable in FLAG_VARIABLES {
@@ -166,13 +160,13 @@ fn copy_to_log(name: &str, output: io::PipeReader) -> String {
 ///
 /// This is a command of its own because code between `fork` and `exec` would need `unsafe`.
 pub(crate) fn exec(args: &RunChildArgs) -> CliError {
-    let error = match rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
-        Err(error) => error.into(),
+    let error = match process::die_with_parent() {
+        Err(error) => error,
         // The signal does not come if the parent has ended before the call above.
         Ok(()) if std::os::unix::process::parent_id() != args.parent => {
             io::Error::other("its parent has ended")
         }
-        Ok(()) => Command::new(&args.program).args::<_, &OsString>(&args.arguments).exec(),
+        Ok(()) => Command::new(&args.program).args(&args.arguments).exec(),
     };
     CliError::Failed(format!("cannot run {}: {error}", args.program.display()))
 }

@@ -395,7 +395,7 @@ mod tests {
 
     /// Returns a survey of the hosts a, b, c and so on. `None` stands for a host that does not answer.
     fn survey_of(answers: &[Option<MachineData>]) -> Survey {
-        let answer = |it: &Option<_>| it.ok_or(StateError::Unreachable("timed out".to_owned()));
+        let answer = |it: &Option<_>| it.ok_or(StateError::Unreachable { port: 1 });
         Survey(('a'..).map(String::from).zip(answers.iter().map(answer)).collect())
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -160,13 +160,13 @@ impl Machine {
         let drain = datanode.drain_listen.is_none().then(|| ("drain_listen", self.drain_listen()));
         let deadline_ms = clock::boot_millis() + PORT_WAIT_MS;
         for (key, address) in addresses.chain(drain) {
-            while let Err(error) = std::net::TcpListener::bind(&address) {
+            while let Err(error) = tcp::reserve(&address) {
                 if error.kind() == ErrorKind::AddrInUse && clock::boot_millis() < deadline_ms {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
                 }
                 return Err(CliError::Failed(format!(
-                    "cannot listen on {address}: {error}; stop the program that uses the port (\"ss -ltnp\" shows it), or set another {key} in the configuration file of all machines"
+                    "{error}. \"ss -ltnp\" shows who uses a port. This port follows from the setting {key}, which must be the same on all machines."
                 )));
             }
         }
@@ -271,9 +271,8 @@ fn own_host(cluster: &ClusterConfig, args: &MachineArgs) -> CliResult<String> {
 
 /// Returns the address on which the machine `host` listens: its own if that is possible, and else every address.
 fn listen_ip(host: &str, hosts: &[String]) -> IpAddr {
-    let has_only_ipv6 = |host: &String| {
-        (host.as_str(), 0).to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.is_ipv6()))
-    };
+    let has_only_ipv6 =
+        |host: &String| tcp::ip_addresses(host).iter().min().is_some_and(IpAddr::is_ipv6);
     match local_ip(host) {
         // Debian resolves a machine's own name to 127.0.1.1, which other machines cannot reach.
         Some(ip) if !ip.is_loopback() || tcp::names_loopback(&with_port(host, 1)) => ip,

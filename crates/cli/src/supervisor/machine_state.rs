@@ -98,8 +98,8 @@ pub(crate) struct MachineState {
 /// Why a machine's state is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StateError {
-    /// No `annulet server` answers, for this reason.
-    Unreachable(String),
+    /// No `annulet server` answers on this port.
+    Unreachable { port: u16 },
     /// The answer has no valid proof.
     WrongSecret,
 }
@@ -108,8 +108,8 @@ impl StateError {
     /// Returns a sentence about the machine `host`, with the remedy.
     pub(crate) fn describe(&self, host: &str) -> String {
         match self {
-            Self::Unreachable(reason) => format!(
-                "{host} does not answer ({reason}); check that \"annulet server\" runs there, and that no firewall is in the way"
+            Self::Unreachable { port } => format!(
+                "{host} does not answer on port {port}; check that \"annulet server\" runs there, and that no firewall is in the way"
             ),
             Self::WrongSecret => format!(
                 "{host} has another cluster secret than this machine; copy the same directory of \"annulet init\" to all machines, and restart them"
@@ -191,7 +191,7 @@ pub(crate) async fn ask(
     let start = |host: String| (host.clone(), tokio::spawn(ask_one(host, port, secret.clone())));
     let mut answers = Vec::new();
     for (host, task) in Vec::from_iter(hosts.into_iter().map(start)) {
-        let answer = task.await.unwrap_or_else(|it| Err(StateError::Unreachable(it.to_string())));
+        let answer = task.await.unwrap_or(Err(StateError::Unreachable { port }));
         answers.push((host, answer));
     }
     answers
@@ -200,18 +200,19 @@ pub(crate) async fn ask(
 async fn ask_one(host: String, port: u16, secret: Secret) -> Result<MachineState, StateError> {
     let nonce = format!("{:032x}", random::u128());
     let request = async {
-        let mut stream = tokio::net::TcpStream::connect((&*host, port)).await?;
+        let mut stream = tcp::connect(&with_port(&host, port), TIMEOUT).await?;
         let proof = request_proofs(&secret, &nonce).swap_remove(0);
         stream.write_all(format!("GET /state/{nonce}/{proof} HTTP/1.0\r\n\r\n").as_bytes()).await?;
         let mut response = String::new();
         stream.take(ANSWER_BYTES_MAX).read_to_string(&mut response).await?;
         let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        serde_json::from_str(body).map_err(|_| io::Error::other("another program has the port"))
+        Ok(serde_json::from_str(body)?)
     };
+    // All failures have one text, because they alternate while a machine is down, and each new text is logged.
     let answer = tokio::time::timeout(TIMEOUT, request).await;
-    let state: MachineState = answer
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        .map_err(|error| StateError::Unreachable(format!("{}: {error}", with_port(&host, port))))?;
+    let Ok(io::Result::<MachineState>::Ok(state)) = answer else {
+        return Err(StateError::Unreachable { port });
+    };
     match answer_proofs(&secret, &host, &state, &nonce).iter().any(|it| state.proofs.contains(it)) {
         true => Ok(state),
         false => Err(StateError::WrongSecret),

@@ -137,7 +137,8 @@ impl Machines {
 
     fn leader(&self) -> u8 {
         let status = self.succeed(&["status"]);
-        *self.servers.keys().find(|it| status.contains(&format!("leader {}:", host(**it)))).unwrap()
+        let leads = |it: &u8| status.contains(&format!("leader {}:", host(*it)));
+        self.servers.keys().copied().find(leads).expect("a leader")
     }
 
     fn client(&self, machine: u8) -> Client {
@@ -193,6 +194,9 @@ fn init_needs_a_mode_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
     let files = contents(&cluster.path("annulet-cluster"));
     let ca_key = fs::read(cluster.path("annulet-cluster-ca.key")).unwrap();
     assert!(files.values().all(|content| *content != ca_key));
+    // Queues stay unevictable when a policy for the cache is added.
+    let settings = fs::read_to_string(cluster.path("annulet-cluster/annulet.toml")).unwrap();
+    assert!(settings.contains("\nunsharded_maxmemory_policy = \"noeviction\"\n"));
     let again = ["init", "a", "--sharded-databases", "0"];
     assert_fails(&mut cluster.command(&again), "nothing was written");
     let wrong_key = ["renew", "--add", "b", "--ca-key-file", "annulet-cluster/etcd.key"];
@@ -206,7 +210,7 @@ fn a_machine_that_cannot_start_names_the_remedy() {
     assert_fails(&mut cluster.on(5, &["server"]), "annulet renew --add 127.0.0.5");
     assert_fails(cluster.on(2, &["server"]).env("PATH", "/nowhere"), "apt-get install etcd-server");
     let other_program = TcpListener::bind((host(2), cluster.port() + 379)).unwrap();
-    assert_fails(&mut cluster.on(2, &["server"]), "stop the program that uses the port");
+    assert_fails(&mut cluster.on(2, &["server"]), "stop the process that uses the port");
     drop(other_program);
 
     cluster.start(2);
