@@ -215,7 +215,7 @@ pub(crate) async fn connect_to_leader(args: &AdminArgs) -> CliResult<Connection>
     match (stream, &args.cluster) {
         (Ok(stream), _) => Ok(Connection::over(stream)),
         (Err(error), Some(cluster)) if error.kind() != io::ErrorKind::PermissionDenied => {
-            let machines = machine_state::describe_outage(cluster).await;
+            let machines = machine_state::describe_machines(cluster).await;
             Err(CliError::Failed(format!("no NameNode leads the cluster\n{machines}")))
         }
         (Err(error), _) => Err(unreachable(args.namenode(), &error)),

@@ -19,7 +19,7 @@ use std::path::Path;
 use annulet_net::settings::SettingsTable;
 
 pub(crate) use self::cluster::{
-    ClusterConfig, DEFAULT_PATH, FILE_NAME, check_hosts, local_ip, with_port,
+    ClusterConfig, DEFAULT_PATH, FILE_NAME, Ports, check_hosts, check_names, local_ip, with_port,
 };
 pub(crate) use self::datanode::{DataNodeSettings, load_datanode};
 pub(crate) use self::redis_conf::{has_no_effect, is_directive};

@@ -10,7 +10,7 @@ use annulet_ring::ShardedDatabases;
 
 use crate::args::{ClusterFilesArgs, InitArgs};
 use crate::certificates::{CertificateKey, NODE_DAYS};
-use crate::config::{ClusterConfig, FILE_NAME, check_hosts, with_port};
+use crate::config::{ClusterConfig, FILE_NAME, check_hosts, check_names, with_port};
 use crate::error::{CliError, CliResult};
 use crate::output::{ask, print};
 
@@ -22,7 +22,7 @@ You can switch later without downtime. Enter 1 or 2:";
 pub(crate) fn run(args: &InitArgs) -> CliResult {
     let InitArgs { hosts, files: ClusterFilesArgs { dir, name, .. }, .. } = args;
     let names = [&hosts[..], name].concat();
-    check_hosts(&names).map_err(CliError::Usage)?;
+    check_hosts(hosts).and(check_names(&names)).map_err(CliError::Usage)?;
     let password = format!("{:032x}", random::u128());
     let mut files = vec![
         (dir.join(FILE_NAME), String::new()),
@@ -31,6 +31,12 @@ pub(crate) fn run(args: &InitArgs) -> CliResult {
         (dir.join("etcd.key"), CertificateKey::generate()?.to_pem()),
     ];
     let ca_key_file = ca_key_file(&args.files)?;
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    if absolute(&ca_key_file).starts_with(absolute(dir)) {
+        return Err(CliError::Usage(
+            "--ca-key-file lies in the directory that you copy to all machines; choose another place".to_owned(),
+        ));
+    }
     if !args.no_tls {
         let ca = CertificateKey::generate()?;
         let node = CertificateKey::generate()?;

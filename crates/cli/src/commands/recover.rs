@@ -30,11 +30,12 @@ pub(crate) async fn run(args: &RecoverArgs) -> CliResult {
     let unchanged = |reason| CliError::Failed(format!("nothing was changed: {reason}"));
     let lost = lost_hosts(&machine, &admin).await.map_err(unchanged)?;
     print(&format!("{} will continue the cluster with a new etcd.", machine.host))?;
-    if !lost.is_empty() {
+    let others = Vec::from_iter(lost.iter().map(String::as_str).filter(|it| *it != machine.host));
+    if !others.is_empty() {
         print(&format!(
             "warning: the cluster gives up {}, and loses the keys that have no copy on another machine.\n\
              warning: if one of these machines can return with its disk, wait for it instead. Otherwise, wipe them before you switch them on.",
-            lost.join(" and ")
+            others.join(" and ")
         ))?;
     }
     if !args.yes {
@@ -81,7 +82,7 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
         }
     }
     if AdminClient::connect(admin).await.is_ok() {
-        return Err("a NameNode leads, so the cluster has its majority; start \"annulet server\" in the place of a lost machine".to_owned());
+        return Err("a NameNode leads, so the cluster has its majority; start \"annulet server\" in the place of a lost machine, or try again if the machines have failed only seconds ago".to_owned());
     }
     match members.first() {
         None if !has_data => Err(

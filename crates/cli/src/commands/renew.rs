@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 use super::init::{ca_key_file, copy_command, toml_list};
 use crate::args::RenewArgs;
 use crate::certificates::{CertificateKey, NODE_DAYS};
-use crate::config::{ClusterConfig, FILE_NAME, check_hosts};
+use crate::config::{ClusterConfig, FILE_NAME, check_hosts, check_names};
 use crate::error::{CliError, CliResult};
 use crate::output::print;
 
@@ -28,7 +28,9 @@ pub(crate) fn run(args: &RenewArgs) -> CliResult {
     let old = ClusterConfig::parse(&path, text.as_bytes()).map_err(CliError::Usage)?;
     let hosts = new_hosts(&old, args).map_err(CliError::Usage)?;
     let names = [&old.certificate_names[..], &args.files.name].concat();
-    check_hosts(&[&hosts[..], &names].concat()).map_err(CliError::Usage)?;
+    check_hosts(&hosts)
+        .and(check_names(&[&hosts[..], &names].concat()))
+        .map_err(CliError::Usage)?;
     let text = with_list(&with_list(&text, "hosts", &hosts), "certificate_names", &names);
     let new = ClusterConfig::parse(&path, text.as_bytes()).map_err(CliError::Usage)?;
 

@@ -60,7 +60,7 @@ pub(crate) async fn run(args: &MachineArgs, log_level: Option<&str>) -> CliResul
     };
     let superseded = async {
         match &local_etcd {
-            Some(local_etcd) => local_etcd.superseded().await,
+            Some(local_etcd) => local_etcd.superseded(&server.problems).await,
             None => std::future::pending().await,
         }
     };
@@ -214,10 +214,17 @@ impl Server<'_> {
             };
             // etcd ends without an error when its member was removed.
             let problem = outcome.err().unwrap_or("etcd has ended".to_owned());
-            self.problems.report(ETCD, format!(
-                "{problem}; if that repeats on this machine only, move {} away, and the machine joins etcd again",
-                self.machine.path(ETCD).display()
-            ));
+            let advice = match self.machine.has_etcd_data() {
+                true => format!(
+                    "If this machine was replaced, drain it and switch it off. If etcd's data is damaged on this machine only, move {} away.",
+                    self.machine.path(ETCD).display()
+                ),
+                false => format!(
+                    "Check that no firewall blocks port {}.",
+                    self.machine.cluster.ports.etcd_peer
+                ),
+            };
+            self.problems.report(ETCD, format!("{problem}. {advice}"));
             etcd.back_off().await;
         }
     }

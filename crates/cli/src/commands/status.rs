@@ -11,6 +11,7 @@ use crate::admin_client::AdminClient;
 use crate::args::{AdminArgs, StatusArgs};
 use crate::error::{CliError, CliResult};
 use crate::output::{ProgressReporter, Style, count, print};
+use crate::supervisor::machine_state;
 
 /// Pause between two requests of `--wait`; each probes every member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,7 +41,8 @@ async fn wait(args: &StatusArgs) -> CliResult {
         match tokio::time::timeout(left, poll(&mut namenode, &args.admin)).await {
             Ok(Ok((status, document)))
                 if status.settled
-                    && args.members.is_none_or(|members| status.members == members) =>
+                    && args.members.is_none_or(|members| status.members == members)
+                    && status.namenodes.len() >= expected_namenodes(args) =>
             {
                 drop(progress);
                 let members = count(status.members as u64, "member");
@@ -64,13 +66,31 @@ async fn wait(args: &StatusArgs) -> CliResult {
             if let (LastPoll::Unsettled { document, .. }, true) = (&latest, args.admin.json) {
                 print(document)?;
             }
+            let machines = match (&latest, &args.admin.cluster) {
+                (LastPoll::Unsettled { status, .. }, Some(cluster))
+                    if status.namenodes.len() < expected_namenodes(args) =>
+                {
+                    format!("\n{}", machine_state::describe_machines(cluster).await)
+                }
+                _ => String::new(),
+            };
             return Err(CliError::Failed(format!(
-                "not settled within {} s: {}",
+                "not settled within {} s: {}{machines}",
                 args.timeout,
                 latest.reasons(args)
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns for how many NameNodes `--wait` waits: for all of `annulet server` if it waits for all hosts, and otherwise for none.
+fn expected_namenodes(args: &StatusArgs) -> usize {
+    match &args.admin.cluster {
+        Some(cluster) if cluster.uses_etcd() && args.members >= Some(cluster.hosts.len()) => {
+            cluster.namenode_hosts().len()
+        }
+        Some(_) | None => 0,
     }
 }
 
@@ -86,6 +106,11 @@ impl LastPoll {
         match self {
             Self::Pending => "the NameNode has not answered".to_owned(),
             Self::Failed(error) => error.clone(),
+            Self::Unsettled { status, .. }
+                if status.settled && args.members == Some(status.members) =>
+            {
+                format!("{} of {} NameNodes run", status.namenodes.len(), expected_namenodes(args))
+            }
             Self::Unsettled { status, .. } if status.settled => {
                 let wanted = args.members.unwrap_or_default();
                 format!("there are {}, not {wanted}", count(status.members as u64, "member"))

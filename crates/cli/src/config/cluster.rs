@@ -23,7 +23,7 @@ pub(crate) const DEFAULT_PATH: &str = "/etc/annulet/annulet.toml";
 /// The number of members of etcd.
 const ETCD_MEMBERS: usize = 3;
 /// The settings that `annulet server` derives from the hosts and the ports.
-const DERIVED_SETTINGS: &str = "listen announce id namenode etcd etcd_ca_cert_file etcd_cert_file etcd_user etcd_password_file \
+const DERIVED_SETTINGS: &str = "listen bind announce id namenode etcd etcd_ca_cert_file etcd_cert_file etcd_user etcd_password_file \
     kubernetes_store sentinel_listen dashboard_listen metrics_listen";
 
 /// The content of the file. All paths are absolute.
@@ -207,8 +207,24 @@ fn read_password(path: &Path) -> Result<String, String> {
     }
 }
 
-/// Checks that the list is not empty, and has only IP addresses and DNS names, each once.
+/// Checks that the list has at least one valid host, and that its machines can reach each other.
 pub(crate) fn check_hosts(hosts: &[String]) -> Result<(), String> {
+    check_names(hosts)?;
+    let (loopback, others): (Vec<_>, Vec<_>) =
+        hosts.iter().partition(|it| tcp::names_loopback(&with_port(it, 1)));
+    match (loopback.first(), others.first()) {
+        (None, None) => Err("list at least one machine, as \"annulet init\" does".to_owned()),
+        (Some(host), Some(other)) => Err(format!(
+            "{other} cannot reach {host}; list that machine by its address on the network"
+        )),
+        (Some(_), None) | (None, Some(_)) => Ok(()),
+    }
+}
+
+/// Checks that the list has only IP addresses and DNS names, each once.
+pub(crate) fn check_names(hosts: &[String]) -> Result<(), String> {
+    let canonical =
+        |host: &str| host.parse::<IpAddr>().map_or(host.to_ascii_lowercase(), |ip| ip.to_string());
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
     };
@@ -223,14 +239,11 @@ pub(crate) fn check_hosts(hosts: &[String]) -> Result<(), String> {
                 "{host:?} is not the IP address or the DNS name of a machine; write it without a port, as in 10.0.0.1"
             ));
         }
-        if hosts[..index].iter().any(|it| it.eq_ignore_ascii_case(host)) {
+        if hosts[..index].iter().any(|it| canonical(it) == canonical(host)) {
             return Err(format!("{host} is listed twice; list each machine once"));
         }
     }
-    match hosts {
-        [] => Err("list at least one machine, as \"annulet init\" does".to_owned()),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Returns `host:port`, with brackets around an IPv6 address.
@@ -283,6 +296,8 @@ mod tests {
         for (content, expected) in [
             ("port = 7001", "hosts: list at least one machine"),
             ("hosts = ['a', 'A']", "A is listed twice"),
+            ("hosts = ['fd00::1', 'fd00:0::1']", "is listed twice"),
+            ("hosts = ['127.0.0.1', 'a']", "a cannot reach 127.0.0.1"),
             ("hosts = ['a:7001']", "write it without a port"),
             ("hosts = ['10.0.0']", "is not the IP address"),
             ("hosts = ['a']\nport = 65535", "port: expected a number from 2"),

@@ -138,6 +138,9 @@ impl ChildProcess {
             Some(_) => {
                 let last_line = last_line.unwrap_or_default();
                 let reason = last_line.strip_prefix("annulet: ").unwrap_or(&last_line);
+                // etcd logs JSON, with a stack trace.
+                let fields: serde_json::Value = serde_json::from_str(reason).unwrap_or_default();
+                let reason = fields["error"].as_str().or(fields["msg"].as_str()).unwrap_or(reason);
                 Err(format!("{} has failed: {reason}", self.name))
             }
             None => Err(format!("{} has ended ({status})", self.name)),

@@ -22,7 +22,7 @@ use annulet_net::{clock, random, task};
 
 use super::child::ChildCommand;
 use super::machine::Machine;
-use super::machine_state::{self, MachineData, Survey};
+use super::machine_state::{self, MachineData, Problems, Survey};
 use crate::certificates::{CertificateKey, PERMANENT_DAYS};
 use crate::config::with_port;
 use crate::error::{CliError, CliResult};
@@ -180,11 +180,15 @@ impl LocalEtcd {
     }
 
     /// Waits until another machine has a later etcd than this one, which means that `annulet recover` has given this machine up.
-    /// Returns the error with which the server stops.
-    pub(crate) async fn superseded(&self) -> CliError {
+    /// Returns the error with which the server stops. Meanwhile, it reports a machine with another secret.
+    pub(crate) async fn superseded(&self, problems: &Problems) -> CliError {
         let machine = &self.machine;
         loop {
             let survey = Survey::take(machine).await;
+            match survey.secret_mismatch() {
+                Some(mismatch) => problems.report("secret", mismatch),
+                None => problems.clear("secret"),
+            }
             // Read after the survey, so that a recovery on this machine itself is never taken for another one's.
             let own_s = MachineData::of(machine).etcd_founded_s;
             if let Some((own_s, (latest_s, members))) = own_s.zip(survey.latest_etcd())

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 use super::machine::Machine;
-use crate::config::{ClusterConfig, with_port};
+use crate::config::{ClusterConfig, Ports, with_port};
 
 /// How long a machine may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,6 +72,12 @@ impl Survey {
         let latest_s = self.0.iter().filter_map(|(_, answer)| founded_s(answer)).max()?;
         let members = self.0.iter().filter(|(_, answer)| founded_s(answer) == Some(latest_s));
         Some((latest_s, members.map(|(host, _)| host.clone()).collect()))
+    }
+
+    /// Returns the error for the first host that has another secret than this machine.
+    pub(crate) fn secret_mismatch(&self) -> Option<String> {
+        let (host, _) = self.0.iter().find(|it| it.1 == Err(StateError::WrongSecret))?;
+        Some(StateError::WrongSecret.describe(host))
     }
 
     /// Checks that every host has answered, as a new cluster requires. The error names the others, with the remedy.
@@ -219,8 +225,8 @@ async fn ask_one(host: String, port: u16, secret: Secret) -> Result<MachineState
     }
 }
 
-/// Returns lines that say why no NameNode leads, from the states of the machines with a NameNode.
-pub(crate) async fn describe_outage(cluster: &ClusterConfig) -> String {
+/// Returns lines that say why NameNodes are missing, from the states of their machines.
+pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
     let secret = match Secret::from_file(&cluster.secret_file) {
         Ok(secret) => secret,
         Err(error) => return error.to_string(),
@@ -239,12 +245,23 @@ pub(crate) async fn describe_outage(cluster: &ClusterConfig) -> String {
             ),
         }
     }
-    let has_etcd = |state: &MachineState| state.data.etcd_founded_s.is_some();
-    let members = Vec::from_iter(answers.iter().filter(|it| it.1.as_ref().is_ok_and(has_etcd)));
-    if let [(survivor, _)] = members[..] {
+    let states =
+        Vec::from_iter(answers.iter().filter_map(|(host, it)| Some((host, it.as_ref().ok()?))));
+    let members = Vec::from_iter(states.iter().filter(|it| it.1.data.etcd_founded_s.is_some()));
+    let has_wrong_secret = answers.iter().any(|it| matches!(it.1, Err(StateError::WrongSecret)));
+    let hosts_with_keys = states.iter().filter(|it| it.1.data.has_keys).count();
+    if let [(survivor, state)] = members[..]
+        && state.data.has_keys
+        && hosts_with_keys == 1
+        && !has_wrong_secret
+    {
         lines.push(format!(
             "Two of these three machines must run with their data. If the other two are lost for good, run \"annulet recover\" on {survivor}."
         ));
+    }
+    if states.len() == answers.len() {
+        let Ports { namenode, etcd_client, etcd_peer, .. } = cluster.ports;
+        lines.push(format!("If this lasts, check that no firewall blocks the ports {namenode}, {etcd_client} and {etcd_peer}."));
     }
     lines.push(
         "With the Debian package, \"journalctl -u annulet\" shows a machine's log.".to_owned(),

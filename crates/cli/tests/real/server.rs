@@ -189,6 +189,8 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn init_needs_a_mode_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
     let cluster = Machines::init(&[2], &[]);
     assert_fails(&mut cluster.command(&["init", "a", "--dir", "new"]), "--sharded-databases none");
+    let key_inside = ["init", "a", "--dir", "new", "--ca-key-file", "new/ca.key"];
+    assert_fails(&mut cluster.command(&key_inside), "choose another place");
     assert!(!cluster.path("new").exists());
 
     let files = contents(&cluster.path("annulet-cluster"));
@@ -366,6 +368,8 @@ fn members_that_fail_after_they_were_added_cost_no_quorum_and_join_later() {
         cluster.servers.values().any(|server| server.log().contains("etcd has failed"))
     });
     cluster.wait_for_status(&["\nsettled\n", "3 members", "no stand-by"]);
+    let wait = ["status", "--wait", "--members", "3", "--timeout", "1"];
+    assert!(!output(&mut cluster.command(&wait)).status.success(), "two NameNodes are missing");
     for machine in [3, 4] {
         cluster.kill(machine);
         cluster.start(machine);
@@ -383,7 +387,7 @@ fn a_single_machine_grows_to_three_and_keeps_its_keys() {
     cluster.succeed(&["renew", "--add", "127.0.0.3", "--add", "127.0.0.4"]);
     cluster.edit("replicas = 0", "replicas = 1");
     [3, 4].into_iter().for_each(|machine| cluster.start(machine));
-    cluster.succeed(&["status", "--wait", "--members", "3"]);
+    cluster.wait_for_status(&["\nsettled\n", "3 members"]);
     let first = cluster.servers.get_mut(&2).unwrap();
     first.signal(Signal::TERM);
     first.wait_for_exit(PATIENCE);
