@@ -410,7 +410,7 @@ pub(crate) struct StatusArgs {
     /// Wait until every node answers and no slot has to migrate; exit code 1 when that takes too long
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Also wait until the cluster has this many nodes. If that is all hosts of `annulet init`, wait for their NameNodes too
+    /// Also wait until the cluster has this many nodes. With three or more, also wait for all NameNodes of `annulet server`
     #[arg(long, value_name = "N", requires = "wait")]
     pub(crate) members: Option<usize>,
     /// How long to wait, in seconds

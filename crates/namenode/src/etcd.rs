@@ -7,7 +7,7 @@ mod memory;
 use std::fmt;
 use std::ops::Range;
 
-pub use self::gateway::{EtcdMember, Gateway};
+pub use self::gateway::{EtcdMember, EtcdRole, Gateway};
 #[cfg(any(test, annulet_sim))]
 pub use self::memory::MemoryEtcd;
 use crate::RemoteError;

@@ -16,7 +16,7 @@ use crate::config::with_port;
 use crate::error::{CliError, CliResult};
 use crate::output::{confirm, count, print};
 use crate::supervisor::machine::Machine;
-use crate::supervisor::machine_state::{StateError, Survey};
+use crate::supervisor::machine_state::{MachineData, StateError, Survey};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the running server may take to notice the request, in milliseconds.
@@ -76,7 +76,7 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
     for (host, answer) in survey.0.into_iter().take(cluster.namenode_hosts().len()) {
         match answer {
             Err(error @ StateError::WrongSecret) => return Err(error.describe(&host)),
-            Ok(data) if data.etcd_founded_s.is_some() && host != machine.host => members.push(host),
+            Ok(data) if data.etcd_id.is_some() && host != machine.host => members.push(host),
             Ok(data) if data.has_keys => {}
             Ok(_) | Err(StateError::Unreachable { .. }) => lost.push(host),
         }
@@ -90,7 +90,7 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
                 .to_owned(),
         ),
         None => Ok(lost),
-        Some(host) if machine.has_etcd_data() => Err(format!(
+        Some(host) if MachineData::of(machine).etcd_id.is_some() => Err(format!(
             "{host} has etcd's data too, so the two machines are a majority; \"annulet status\" shows why they do not work together"
         )),
         Some(host) => Err(format!("{host} still has etcd's data; run this command there")),
@@ -110,7 +110,7 @@ async fn request_new_etcd(machine: &Machine) -> CliResult {
     while request.exists() {
         if clock::boot_millis() >= deadline_ms && fs::remove_file(&request).is_ok() {
             return Err(CliError::Failed(format!(
-                "nothing was changed: no \"annulet server\" uses {}; give this command the same --data-dir",
+                "nothing was changed: no \"annulet server\" uses {}; start it, or give this command the same --data-dir",
                 machine.cluster.data_dir.display()
             )));
         }

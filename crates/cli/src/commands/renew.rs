@@ -76,7 +76,9 @@ fn next_steps(old: &ClusterConfig, new: &ClusterConfig, dir: &Path) -> String {
     );
     text + match old.namenode_hosts() == new.namenode_hosts() {
         true => "They need no restart.",
-        false => "Then restart them one at a time, so that they know the new NameNodes.",
+        false => {
+            "When the cluster is settled, restart them one at a time, so that they know the new NameNodes."
+        }
     }
 }
 

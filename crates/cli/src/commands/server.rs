@@ -16,7 +16,7 @@ use crate::signals::{HangupAction, StopSignals};
 use crate::supervisor::child::{ChildCommand, ChildProcess};
 use crate::supervisor::etcd::LocalEtcd;
 use crate::supervisor::machine::Machine;
-use crate::supervisor::machine_state::{self, Problems, Survey};
+use crate::supervisor::machine_state::{self, MachineData, Problems, Survey};
 
 const DATANODE: &str = "datanode";
 const NAMENODE: &str = "namenode";
@@ -200,7 +200,14 @@ impl Server<'_> {
                     continue;
                 }
             };
-            self.problems.note(ETCD, "etcd has started, and waits for a majority of its members");
+            let wait = match MachineData::of(self.machine).etcd_id {
+                Some(_) => "etcd has started, and waits for a majority of its members".to_owned(),
+                None => format!(
+                    "etcd has started, and waits for its vote; if that lasts, stop this machine, move {} away, and start it again",
+                    self.machine.path(ETCD).display()
+                ),
+            };
+            self.problems.note(ETCD, &wait);
             let get_vote = async {
                 local_etcd.until_voting().await;
                 self.problems.clear(ETCD);

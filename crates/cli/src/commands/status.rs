@@ -84,14 +84,11 @@ async fn wait(args: &StatusArgs) -> CliResult {
     }
 }
 
-/// Returns for how many NameNodes `--wait` waits: for all of `annulet server` if it waits for all hosts, and otherwise for none.
+/// Returns for how many NameNodes `--wait` waits: for all three of `annulet server` if it waits for at least three members.
 fn expected_namenodes(args: &StatusArgs) -> usize {
-    match &args.admin.cluster {
-        Some(cluster) if cluster.uses_etcd() && args.members >= Some(cluster.hosts.len()) => {
-            cluster.namenode_hosts().len()
-        }
-        Some(_) | None => 0,
-    }
+    let cluster = args.admin.cluster.as_ref().filter(|it| it.uses_etcd());
+    let namenodes = cluster.map(|it| it.namenode_hosts().len());
+    namenodes.filter(|it| args.members >= Some(*it)).unwrap_or(0)
 }
 
 /// The latest answer of the NameNode.

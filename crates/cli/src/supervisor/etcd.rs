@@ -6,19 +6,19 @@
 //!
 //! Invariant: there is one etcd. Only the first host founds it, and only when every host has proved that it has no data of etcd.
 //! The exception is `annulet recover`, by which an operator says that the other members are gone. If they return nevertheless, they
-//! learn from any other machine that there is a later etcd, and stop.
+//! learn from the machine that has recovered that their etcd is abandoned, and stop.
 
 use std::cell::Cell;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_namenode::RemoteError;
-use annulet_namenode::etcd::{EtcdMember, Gateway};
-use annulet_net::{clock, random, task};
+use annulet_namenode::etcd::{EtcdMember, EtcdRole, Gateway};
+use annulet_net::{random, task};
 
 use super::child::ChildCommand;
 use super::machine::Machine;
@@ -42,7 +42,7 @@ const DEFAULT_FLAGS: [(&str, &str); 6] = [
 
 /// How often a member that has started asks for its vote.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a member checks that there is no later etcd.
+/// How often a member checks that its etcd is not abandoned.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This machine's member of etcd.
@@ -51,8 +51,8 @@ pub(crate) struct LocalEtcd {
     program: PathBuf,
     ca_file: PathBuf,
     cert_file: PathBuf,
-    /// The time of the etcd that `annulet recover` has asked for, until that etcd has data.
-    recovery_s: Cell<Option<u64>>,
+    /// Whether `annulet recover` has asked for a new etcd, which has no data yet.
+    is_recovering: Cell<bool>,
 }
 
 impl LocalEtcd {
@@ -86,7 +86,7 @@ impl LocalEtcd {
                 CliError::Failed(format!("cannot write {}: {error}", path.display()))
             })?;
         }
-        Ok(Self { machine, program, ca_file, cert_file, recovery_s: Cell::new(None) })
+        Ok(Self { machine, program, ca_file, cert_file, is_recovering: Cell::new(false) })
     }
 
     /// Returns the flags with which the NameNode reaches this member.
@@ -107,23 +107,25 @@ impl LocalEtcd {
     pub(crate) async fn next_command(&self) -> Result<ChildCommand, String> {
         let machine = &self.machine;
         if machine.has_etcd_data() {
-            self.recovery_s.set(None);
+            self.is_recovering.set(false);
             return Ok(self.command(Vec::new()));
         }
-        if let Some(founded_s) = self.recovery_s.get() {
-            return self.found(founded_s);
+        // A start that has failed halfway leaves files without a log, which belong to no member.
+        let _ = fs::remove_dir_all(machine.path("etcd/member"));
+        let _ = fs::remove_file(machine.etcd_id_file());
+        if self.is_recovering.get() {
+            return Ok(self.founding_command());
         }
         let survey = Survey::take(machine).await;
         match plan(&machine.host, machine.has_namenode_file(), &survey)? {
             EtcdStart::Found => {
                 tracing::info!("no host has data of etcd, so this machine begins a new etcd");
-                self.found(clock::unix_millis() / 1000)
+                Ok(self.founding_command())
             }
-            EtcdStart::Join { founded_s, members } => {
-                self.create_directory(founded_s)?;
+            EtcdStart::Join(members) => {
                 let mut errors = Vec::new();
                 for host in members {
-                    match self.join_through(&host).await {
+                    match self.join_through(host).await {
                         Ok(command) => return Ok(command),
                         Err(error) => errors.push(error),
                     }
@@ -139,47 +141,30 @@ impl LocalEtcd {
     /// When the directory cannot be moved.
     pub(crate) fn begin_recovery(&self) -> Result<(), String> {
         let machine = &self.machine;
-        let old_s = MachineData::of(machine).etcd_founded_s;
-        // The new etcd must count as the later one, even if a clock is wrong.
-        let founded_s = (clock::unix_millis() / 1000).max(old_s.unwrap_or(0) + 1);
-        let aside = machine.path(&format!("etcd-before-{founded_s}"));
-        if old_s.is_some() {
+        let MachineData { has_etcd, etcd_id, .. } = MachineData::of(machine);
+        let aside =
+            machine.abandoned_etcd_dir(&etcd_id.unwrap_or_else(|| format!("{:x}", random::u64())));
+        if has_etcd {
             fs::rename(machine.path("etcd"), &aside).map_err(|error| {
                 format!("cannot move etcd's data to {}: {error}", aside.display())
             })?;
         }
-        self.recovery_s.set(Some(founded_s));
+        self.is_recovering.set(true);
         Ok(())
     }
 
     /// Returns the command that begins a new etcd with this machine as its only member.
-    fn found(&self, founded_s: u64) -> Result<ChildCommand, String> {
-        self.create_directory(founded_s)?;
+    fn founding_command(&self) -> ChildCommand {
         let host = &self.machine.host;
-        Ok(self.command(vec![
+        self.command(vec![
             format!("--initial-cluster={host}={}", self.peer_url(host)),
             "--initial-cluster-state=new".to_owned(),
             // etcd derives its ids from the token, and the members of an earlier etcd must not be taken for members of this one.
             format!("--initial-cluster-token={:032x}", random::u128()),
-        ]))
+        ])
     }
 
-    /// Creates the directory for a new member of the etcd that was founded at this time. The machine must have no data of etcd.
-    fn create_directory(&self, founded_s: u64) -> Result<(), String> {
-        let directory = self.machine.path("etcd");
-        let create = || {
-            // A start that has failed halfway leaves files without a log, which belong to no member.
-            let _ = fs::remove_dir_all(directory.join("member"));
-            DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-            let mut file = File::create(self.machine.etcd_founding_file())?;
-            write!(file, "{founded_s}")?;
-            file.sync_all()?;
-            File::open(&directory)?.sync_all()
-        };
-        create().map_err(|error| format!("cannot write to {}: {error}", directory.display()))
-    }
-
-    /// Waits until another machine has a later etcd than this one, which means that `annulet recover` has given this machine up.
+    /// Waits until another machine has abandoned this machine's etcd, which means that `annulet recover` has given this machine up.
     /// Returns the error with which the server stops. Meanwhile, it reports a machine with another secret.
     pub(crate) async fn superseded(&self, problems: &Problems) -> CliError {
         let machine = &self.machine;
@@ -189,14 +174,9 @@ impl LocalEtcd {
                 Some(mismatch) => problems.report("secret", mismatch),
                 None => problems.clear("secret"),
             }
-            // Read after the survey, so that a recovery on this machine itself is never taken for another one's.
-            let own_s = MachineData::of(machine).etcd_founded_s;
-            if let Some((own_s, (latest_s, members))) = own_s.zip(survey.latest_etcd())
-                && own_s < latest_s
-            {
+            if let Some(host) = survey.abandoner_of(&MachineData::of(machine)) {
                 return CliError::Usage(format!(
-                    "\"annulet recover\" has given this machine up, and the cluster goes on with {}; move {} away, and start this machine again as an empty one",
-                    members.join(" and "),
+                    "\"annulet recover\" on {host} has given this machine up; move {} away, and start this machine again as an empty one",
                     machine.cluster.data_dir.display()
                 ));
             }
@@ -209,9 +189,9 @@ impl LocalEtcd {
         let Machine { cluster, host, .. } = &*self.machine;
         let local = self.machine.local_address(cluster.ports.etcd_client);
         loop {
-            match self.request(local.clone(), Gateway::learner_id).await {
-                Ok(None) => return,
-                Ok(Some(id)) => {
+            match self.request(local.clone(), Gateway::role).await {
+                Ok(EtcdRole::Voter { cluster_id }) => return self.record_vote(&cluster_id),
+                Ok(EtcdRole::Learner { member_id: id }) => {
                     for other in cluster.namenode_hosts().iter().filter(|it| *it != host) {
                         let id = id.clone();
                         let address = with_port(other, cluster.ports.etcd_client);
@@ -225,6 +205,19 @@ impl LocalEtcd {
                 Err(_) => {}
             }
             tokio::time::sleep(VOTE_INTERVAL).await;
+        }
+    }
+
+    fn record_vote(&self, cluster_id: &str) {
+        let path = self.machine.etcd_id_file();
+        let write = || {
+            let mut file = File::create(&path)?;
+            file.write_all(cluster_id.as_bytes()).and_then(|()| file.sync_all())
+        };
+        if MachineData::of(&self.machine).etcd_id.as_deref() != Some(cluster_id)
+            && let Err(error) = write()
+        {
+            tracing::warn!("cannot write {}: {error}", path.display());
         }
     }
 
@@ -359,19 +352,21 @@ impl LocalEtcd {
 
 /// How a machine without etcd's data becomes a member.
 #[derive(Debug, PartialEq, Eq)]
-enum EtcdStart {
+enum EtcdStart<'a> {
     Found,
-    /// It joins the etcd that was founded at this time, through one of these hosts.
-    Join {
-        founded_s: u64,
-        members: Vec<String>,
-    },
+    /// It joins through one of these hosts.
+    Join(Vec<&'a str>),
 }
 
 /// Decides how the machine `own_host` becomes a member. The error says what it waits for.
-fn plan(own_host: &str, has_namenode_file: bool, survey: &Survey) -> Result<EtcdStart, String> {
-    if let Some((founded_s, members)) = survey.latest_etcd() {
-        return Ok(EtcdStart::Join { founded_s, members });
+fn plan<'a>(
+    own_host: &str,
+    has_namenode_file: bool,
+    survey: &'a Survey,
+) -> Result<EtcdStart<'a>, String> {
+    let members = survey.hosts_with(|it| it.has_etcd && survey.abandoner_of(it).is_none());
+    if !members.is_empty() {
+        return Ok(EtcdStart::Join(members));
     }
     survey.require_all_answers()?;
     let first = &survey.0[0].0;
@@ -392,37 +387,43 @@ mod tests {
     use super::super::machine_state::StateError;
     use super::*;
 
-    const EMPTY: Option<MachineData> = Some(MachineData { has_keys: false, etcd_founded_s: None });
-    const KEYS: Option<MachineData> = Some(MachineData { has_keys: true, etcd_founded_s: None });
-    const ETCD: Option<MachineData> =
-        Some(MachineData { has_keys: false, etcd_founded_s: Some(1) });
-
-    /// Returns a survey of the hosts a, b, c and so on. `None` stands for a host that does not answer.
-    fn survey_of(answers: &[Option<MachineData>]) -> Survey {
-        let answer = |it: &Option<_>| it.ok_or(StateError::Unreachable { port: 1 });
-        Survey(('a'..).map(String::from).zip(answers.iter().map(answer)).collect())
+    /// Returns a survey of the hosts a, b, c and so on. A host is `e`mpty, has `k`eys, is a `m`ember of etcd, or is `s`ilent.
+    fn survey_of(states: &str) -> Survey {
+        let answer = |state| match state {
+            's' => Err(StateError::Unreachable { port: 1 }),
+            _ => Ok(MachineData {
+                has_keys: state == 'k',
+                has_etcd: state == 'm',
+                ..Default::default()
+            }),
+        };
+        Survey(('a'..).map(String::from).zip(states.chars().map(answer)).collect())
     }
 
     #[test]
     fn only_the_first_host_founds_etcd_and_only_if_every_host_is_empty() {
-        let states = [None, EMPTY, KEYS, ETCD];
         for code in 0..256 {
-            let answers = [0, 2, 4, 6].map(|shift| states[(code >> shift) % 4]);
+            let states =
+                String::from_iter([0, 2, 4, 6].map(|it| ['e', 'k', 'm', 's'][(code >> it) % 4]));
             for host in ["a", "b", "c"] {
-                let founds = plan(host, false, &survey_of(&answers)) == Ok(EtcdStart::Found);
-                assert_eq!(founds, host == "a" && answers == [EMPTY; 4], "{answers:?}");
+                let founds = plan(host, false, &survey_of(&states)) == Ok(EtcdStart::Found);
+                assert_eq!(founds, host == "a" && states == "eeee", "{states}");
             }
         }
     }
 
     #[test]
     fn a_cluster_that_grows_to_three_machines_founds_etcd_unless_one_may_exist() {
-        let plan = |answers| plan("a", true, &survey_of(answers));
-        assert_eq!(plan(&[KEYS, KEYS, EMPTY]), Ok(EtcdStart::Found));
-        assert_eq!(
-            plan(&[KEYS, None, ETCD]),
-            Ok(EtcdStart::Join { founded_s: 1, members: vec!["c".into()] })
-        );
-        assert!(plan(&[KEYS, None, EMPTY]).unwrap_err().contains("b does not answer"));
+        assert_eq!(plan("a", true, &survey_of("kke")), Ok(EtcdStart::Found));
+        assert_eq!(plan("a", true, &survey_of("ksm")), Ok(EtcdStart::Join(vec!["c"])));
+        assert!(plan("a", true, &survey_of("kse")).unwrap_err().contains("b does not answer"));
+    }
+
+    #[test]
+    fn no_machine_joins_an_abandoned_etcd() {
+        let mut survey = survey_of("emm");
+        survey.0[1].1.as_mut().unwrap().etcd_id = Some("1".to_owned());
+        survey.0[2].1.as_mut().unwrap().abandoned_etcd_ids = vec!["1".to_owned()];
+        assert_eq!(plan("a", false, &survey), Ok(EtcdStart::Join(vec!["c"])));
     }
 }

@@ -21,6 +21,8 @@ const ETCD_MEMORY_BYTES: u64 = 192 << 20;
 const NAMENODE_MEMORY_BYTES: u64 = 64 << 20;
 /// How long a start waits for ports that are in use, in milliseconds. The children of a killed server keep theirs until they have ended.
 const PORT_WAIT_MS: u64 = 3000;
+/// The beginning of the name of a directory with the data of an abandoned etcd. Its id follows.
+const ABANDONED_ETCD_PREFIX: &str = "etcd-abandoned-";
 /// The settings of the DataNode whose defaults differ from those of `annulet datanode`.
 const DATANODE_DEFAULTS: [(&str, &str); 2] = [
     // A command waits through a takeover, even if etcd needs several rounds to elect its leader.
@@ -111,9 +113,21 @@ impl Machine {
         self.path("etcd/member/wal").try_exists().unwrap_or(true)
     }
 
-    /// Returns the file that says when this machine's etcd was founded. It is written before etcd first starts.
-    pub(crate) fn etcd_founding_file(&self) -> PathBuf {
-        self.path("etcd/founded")
+    /// Returns the file with the id of this machine's etcd. It is written when the member has a vote.
+    pub(crate) fn etcd_id_file(&self) -> PathBuf {
+        self.path("etcd/cluster-id")
+    }
+
+    /// Returns the directory to which `annulet recover` moves the data of the etcd with this id.
+    pub(crate) fn abandoned_etcd_dir(&self, id: &str) -> PathBuf {
+        self.path(&format!("{ABANDONED_ETCD_PREFIX}{id}"))
+    }
+
+    /// Returns the id of each etcd that `annulet recover` has abandoned on this machine.
+    pub(crate) fn abandoned_etcd_ids(&self) -> Vec<String> {
+        let files = self.cluster.data_dir.read_dir().into_iter().flatten().flatten();
+        let id = |name: &str| Some(name.strip_prefix(ABANDONED_ETCD_PREFIX)?.to_owned());
+        files.filter_map(|it| id(it.file_name().to_str()?)).collect()
     }
 
     /// Returns whether the DataNode has served in a cluster, and so has a log. A directory that cannot be read counts as keys.

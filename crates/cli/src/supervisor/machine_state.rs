@@ -25,20 +25,28 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
 /// What a machine has on its disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MachineData {
     /// Whether its DataNode has served in a cluster.
     pub(crate) has_keys: bool,
-    /// If it has the data of a member of etcd: when that etcd was founded, in Unix seconds. A later etcd has a higher number.
-    pub(crate) etcd_founded_s: Option<u64>,
+    /// Whether it has the data of a member of etcd, with or without a vote.
+    pub(crate) has_etcd: bool,
+    /// The id of the etcd in which it has a vote.
+    pub(crate) etcd_id: Option<String>,
+    /// The id of each etcd that `annulet recover` has abandoned on it.
+    pub(crate) abandoned_etcd_ids: Vec<String>,
 }
 
 impl MachineData {
     pub(crate) fn of(machine: &Machine) -> Self {
-        let founded_s = || std::fs::read_to_string(machine.etcd_founding_file()).ok()?.parse().ok();
-        // If the time is unknown, this machine's etcd counts as the oldest, and so stops no other machine.
-        let etcd_founded_s = machine.has_etcd_data().then(|| founded_s().unwrap_or(0));
-        Self { has_keys: machine.has_keys(), etcd_founded_s }
+        let has_etcd = machine.has_etcd_data();
+        let etcd_id = std::fs::read_to_string(machine.etcd_id_file()).ok();
+        Self {
+            has_keys: machine.has_keys(),
+            has_etcd,
+            etcd_id: etcd_id.filter(|it| has_etcd && !it.is_empty()),
+            abandoned_etcd_ids: machine.abandoned_etcd_ids(),
+        }
     }
 }
 
@@ -59,19 +67,21 @@ impl Survey {
         Self(data)
     }
 
-    /// Returns the first host that has answered that it has keys.
-    pub(crate) fn host_with_keys(&self) -> Option<&str> {
-        let has_keys =
-            |it: &&(_, Result<MachineData, _>)| it.1.as_ref().is_ok_and(|it| it.has_keys);
-        self.0.iter().find(has_keys).map(|(host, _)| host.as_str())
+    /// Returns the hosts that have answered with such data.
+    pub(crate) fn hosts_with(&self, is_wanted: impl Fn(&MachineData) -> bool) -> Vec<&str> {
+        let hosts = self.0.iter().filter(|(_, answer)| answer.as_ref().is_ok_and(&is_wanted));
+        hosts.map(|(host, _)| host.as_str()).collect()
     }
 
-    /// Returns when the latest etcd was founded, and the hosts that have its data.
-    pub(crate) fn latest_etcd(&self) -> Option<(u64, Vec<String>)> {
-        let founded_s = |answer: &Result<MachineData, _>| answer.as_ref().ok()?.etcd_founded_s;
-        let latest_s = self.0.iter().filter_map(|(_, answer)| founded_s(answer)).max()?;
-        let members = self.0.iter().filter(|(_, answer)| founded_s(answer) == Some(latest_s));
-        Some((latest_s, members.map(|(host, _)| host.clone()).collect()))
+    /// Returns the first host that has answered that it has keys.
+    pub(crate) fn host_with_keys(&self) -> Option<&str> {
+        self.hosts_with(|it| it.has_keys).first().copied()
+    }
+
+    /// Returns the host that has abandoned the etcd of a machine with this data.
+    pub(crate) fn abandoner_of(&self, data: &MachineData) -> Option<&str> {
+        let id = data.etcd_id.as_ref()?;
+        self.hosts_with(|it| it.abandoned_etcd_ids.contains(id)).first().copied()
     }
 
     /// Returns the error for the first host that has another secret than this machine.
@@ -183,8 +193,16 @@ fn request_proofs(secret: &Secret, nonce: &str) -> Vec<String> {
 }
 
 fn answer_proofs(secret: &Secret, host: &str, state: &MachineState, nonce: &str) -> Vec<String> {
-    let MachineState { data: MachineData { has_keys, etcd_founded_s }, problems, .. } = state;
-    let content = serde_json::json!([nonce, host, has_keys, etcd_founded_s, problems]);
+    let MachineData { has_keys, has_etcd, etcd_id, abandoned_etcd_ids } = &state.data;
+    let content = serde_json::json!([
+        nonce,
+        host,
+        has_keys,
+        has_etcd,
+        etcd_id,
+        abandoned_etcd_ids,
+        state.problems
+    ]);
     secret.fingerprints(&format!("machine state answer {content}"))
 }
 
@@ -247,7 +265,7 @@ pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
     }
     let states =
         Vec::from_iter(answers.iter().filter_map(|(host, it)| Some((host, it.as_ref().ok()?))));
-    let members = Vec::from_iter(states.iter().filter(|it| it.1.data.etcd_founded_s.is_some()));
+    let members = Vec::from_iter(states.iter().filter(|it| it.1.data.etcd_id.is_some()));
     let has_wrong_secret = answers.iter().any(|it| matches!(it.1, Err(StateError::WrongSecret)));
     let hosts_with_keys = states.iter().filter(|it| it.1.data.has_keys).count();
     if let [(survivor, state)] = members[..]

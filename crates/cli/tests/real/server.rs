@@ -201,7 +201,7 @@ fn init_needs_a_mode_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
     assert!(settings.contains("\nunsharded_maxmemory_policy = \"noeviction\"\n"));
     let again = ["init", "a", "--sharded-databases", "0"];
     assert_fails(&mut cluster.command(&again), "nothing was written");
-    let wrong_key = ["renew", "--add", "b", "--ca-key-file", "annulet-cluster/etcd.key"];
+    let wrong_key = ["renew", "--add", "127.0.0.3", "--ca-key-file", "annulet-cluster/etcd.key"];
     assert_fails(&mut cluster.command(&wrong_key), "the nodes would refuse");
     assert_eq!(contents(&cluster.path("annulet-cluster")), files);
 }

@@ -59,6 +59,21 @@ pub struct EtcdMember {
     pub peer_url: String,
 }
 
+/// Whether a member of etcd has a vote. Ids are decimal digits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EtcdRole {
+    /// The member has no vote until it is promoted.
+    Learner {
+        /// The member's id.
+        member_id: String,
+    },
+    /// The member counts for the quorum.
+    Voter {
+        /// The id of its etcd.
+        cluster_id: String,
+    },
+}
+
 /// Why one HTTP request has failed.
 enum Failure {
     Transport(ureq::Error),
@@ -125,14 +140,17 @@ impl Gateway {
         self.call("cluster/member/add", &request, None).map(drop)
     }
 
-    /// Returns the id of the member in use if it is a learner, and `None` if it has a vote.
+    /// Returns the role of the member in use.
     ///
     /// # Errors
     /// When the member does not answer, or has no leader.
-    pub fn learner_id(&self) -> Result<Option<String>, RemoteError> {
+    pub fn role(&self) -> Result<EtcdRole, RemoteError> {
         let status = self.call("maintenance/status", &json!({}), None)?;
-        let id = status["header"]["member_id"].as_str().unwrap_or_default();
-        Ok((status["isLearner"] == true).then(|| id.to_owned()))
+        let id = |name: &str| status["header"][name].as_str().unwrap_or_default().to_owned();
+        Ok(match status["isLearner"] == true {
+            true => EtcdRole::Learner { member_id: id("member_id") },
+            false => EtcdRole::Voter { cluster_id: id("cluster_id") },
+        })
     }
 
     /// Gives a learner a vote. The member in use must have one itself.
