@@ -209,6 +209,8 @@ impl LocalEtcd {
     }
 
     fn record_vote(&self, cluster_id: &str) {
+        // Other machines can join from now on, so a later loss of the data must not found another etcd.
+        self.is_recovering.set(false);
         let path = self.machine.etcd_id_file();
         let write = || {
             let mut file = File::create(&path)?;

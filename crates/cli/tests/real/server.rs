@@ -350,6 +350,12 @@ fn a_cluster_that_has_lost_only_the_data_of_etcd_recovers_with_all_keys() {
     assert!(recovery.status.success(), "{}", text(&recovery));
     cluster.wait_until_whole();
     assert_eq!(cluster.increment(2), [2; KEYS]);
+
+    // The recovery is over, so this machine must not begin another etcd.
+    fs::rename(cluster.path("data-3/etcd"), cluster.path("damaged")).unwrap();
+    process::signal(cluster.children(3)["etcd"], Signal::KILL);
+    wait::until("it joins", PATIENCE, || cluster.servers[&3].log().contains("is added to etcd"));
+    cluster.wait_until_whole();
 }
 
 #[test]
