@@ -169,7 +169,7 @@ impl LocalEtcd {
     pub(crate) async fn superseded(&self, problems: &Problems) -> CliError {
         let machine = &self.machine;
         loop {
-            let survey = Survey::take(machine).await;
+            let survey = Survey::take_among(machine, machine.cluster.namenode_hosts()).await;
             match survey.secret_mismatch() {
                 Some(mismatch) => problems.report("secret", mismatch),
                 None => problems.clear("secret"),

@@ -50,14 +50,18 @@ impl MachineData {
     }
 }
 
-/// What all hosts have on their disks, as far as they have answered, in the order of the list.
+/// What the hosts have on their disks, as far as they have answered, in the order of the list.
 #[derive(Debug)]
 pub(crate) struct Survey(pub(crate) Vec<(String, Result<MachineData, StateError>)>);
 
 impl Survey {
-    /// Asks all other hosts. This machine may not reach its own listed address, so it looks at its disk.
+    /// Asks all hosts.
     pub(crate) async fn take(machine: &Machine) -> Self {
-        let hosts = &machine.cluster.hosts;
+        Self::take_among(machine, &machine.cluster.hosts).await
+    }
+
+    /// Asks these hosts, one of which is this machine. It may not reach its own listed address, so it looks at its disk instead.
+    pub(crate) async fn take_among(machine: &Machine, hosts: &[String]) -> Self {
         let others = hosts.iter().filter(|it| **it != machine.host).cloned();
         let answers = ask(others, machine.cluster.ports.server, &machine.secret).await;
         let mut data =
