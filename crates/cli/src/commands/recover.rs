@@ -66,7 +66,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> CliResult {
 /// Returns those hosts with etcd that have lost their keys. The error says why a recovery is not the remedy.
 async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>, String> {
     let cluster = &machine.cluster;
-    if !machine.has_etcd() {
+    if !machine.runs_etcd() {
         return Err("this machine runs no etcd; this command is for the first three hosts of a cluster with at least three".to_owned());
     }
     let mut lost = Vec::new();

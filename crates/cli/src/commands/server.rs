@@ -41,7 +41,8 @@ pub(crate) async fn run(args: &MachineArgs, log_level: Option<&str>) -> CliResul
     })?;
     // A request that no running server has taken is out of date.
     let _ = fs::remove_file(machine.recovery_request());
-    let local_etcd = machine.has_etcd().then(|| LocalEtcd::prepare(machine.clone())).transpose()?;
+    let local_etcd =
+        machine.runs_etcd().then(|| LocalEtcd::prepare(machine.clone())).transpose()?;
     let problems = Problems::default();
     let _port = machine_state::serve(machine.clone(), problems.clone()).map_err(cannot_start)?;
     tracing::info!("this machine is {}, with its data in {}", machine.host, data_dir.display());
@@ -52,7 +53,7 @@ pub(crate) async fn run(args: &MachineArgs, log_level: Option<&str>) -> CliResul
     let coordinate = async {
         match &local_etcd {
             Some(local_etcd) => server.run_with_etcd(local_etcd, &mut etcd, &mut namenode).await,
-            None if machine.has_namenode() => {
+            None if machine.runs_namenode() => {
                 server.run_namenode(&mut namenode, &machine.namenode_command(&[], log_level)).await
             }
             None => return,

@@ -2,7 +2,8 @@
 //!
 //! A machine with etcd's data simply starts. Without it, the machine *joins*: it removes the member whose place it takes, and adds
 //! itself as a learner. A learner gets its vote only when it has caught up, and etcd has at most one. So a join that fails costs no
-//! quorum, and machines join one at a time. A new machine and a replaced one take the same path. Only the first member of a cluster *founds* etcd instead.
+//! quorum, and machines join one at a time. A new machine and a replaced one take the same path.
+//! Only the first member of a cluster *founds* etcd instead.
 //!
 //! Invariant: there is one etcd. Only the first host founds it, and only when every host has proved that it has no data of etcd.
 //! The exception is `annulet recover`, by which an operator says that the other members are gone. If they return nevertheless, they

@@ -64,13 +64,13 @@ impl Machine {
     }
 
     /// Returns whether this machine runs a NameNode.
-    pub(crate) fn has_namenode(&self) -> bool {
+    pub(crate) fn runs_namenode(&self) -> bool {
         self.cluster.namenode_hosts().contains(&self.host)
     }
 
     /// Returns whether this machine runs a member of etcd.
-    pub(crate) fn has_etcd(&self) -> bool {
-        self.has_namenode() && self.cluster.uses_etcd()
+    pub(crate) fn runs_etcd(&self) -> bool {
+        self.runs_namenode() && self.cluster.uses_etcd()
     }
 
     /// Returns the address on which this machine listens with a port.
@@ -108,7 +108,7 @@ impl Machine {
     }
 
     /// Returns whether etcd has started here as a member. It creates its write-ahead log only when it has joined. A directory that
-    /// cannot be read counts as data, because an empty machine may be given a new cluster.
+    /// cannot be read counts as data, because a machine that wrongly looks empty could let a second cluster form.
     pub(crate) fn has_etcd_data(&self) -> bool {
         self.path("etcd/member/wal").try_exists().unwrap_or(true)
     }
@@ -156,18 +156,18 @@ impl Machine {
             error => CliError::Usage(error.to_string()),
         })?;
 
-        let has_namenode = self.has_namenode();
+        let runs_namenode = self.runs_namenode();
         let by_default = |setting: &Option<String>, port| setting.is_none().then_some(port);
         let used = [
             ("port", Some(ports.client)),
             ("port", by_default(&datanode.cluster_listen, ports.client + 100)),
             ("port", by_default(&datanode.peer_listen, ports.client + 200)),
             ("port", Some(ports.server)),
-            ("port", has_namenode.then_some(ports.namenode)),
-            ("port", self.has_etcd().then_some(ports.etcd_client)),
-            ("port", self.has_etcd().then_some(ports.etcd_peer)),
+            ("port", runs_namenode.then_some(ports.namenode)),
+            ("port", self.runs_etcd().then_some(ports.etcd_client)),
+            ("port", self.runs_etcd().then_some(ports.etcd_peer)),
             ("sentinel_port", ports.sentinel),
-            ("dashboard_port", ports.dashboard.filter(|_| has_namenode)),
+            ("dashboard_port", ports.dashboard.filter(|_| runs_namenode)),
             ("metrics_port", ports.metrics),
         ];
         let addresses = used.into_iter().filter_map(|(key, port)| Some((key, self.listen(port?))));
@@ -196,8 +196,8 @@ impl Machine {
 
     pub(crate) fn datanode_command(&self, log_level: Option<&str>) -> ChildCommand {
         let ports = self.cluster.ports;
-        let reserved_bytes = u64::from(self.has_namenode()) * NAMENODE_MEMORY_BYTES
-            + u64::from(self.has_etcd()) * ETCD_MEMORY_BYTES;
+        let reserved_bytes = u64::from(self.runs_namenode()) * NAMENODE_MEMORY_BYTES
+            + u64::from(self.runs_etcd()) * ETCD_MEMORY_BYTES;
         let mut settings =
             BTreeMap::from(DATANODE_DEFAULTS.map(|(key, text)| (key.to_owned(), text.to_owned())));
         settings.insert("drain_listen".to_owned(), self.drain_listen());
