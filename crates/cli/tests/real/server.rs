@@ -375,7 +375,11 @@ fn members_that_fail_after_they_were_added_cost_no_quorum_and_join_later() {
     });
     cluster.wait_for_status(&["\nsettled\n", "3 members", "no stand-by"]);
     let wait = ["status", "--wait", "--members", "3", "--timeout", "1"];
-    assert!(!output(&mut cluster.command(&wait)).status.success(), "two NameNodes are missing");
+    wait::until("it names the missing NameNodes", PATIENCE, || {
+        let result = output(&mut cluster.command(&wait));
+        assert!(!result.status.success(), "{}", text(&result));
+        text(&result).contains("1 of 3 NameNodes run")
+    });
     for machine in [3, 4] {
         cluster.kill(machine);
         cluster.start(machine);
