@@ -263,6 +263,12 @@ impl Entry {
         self.0.allocated_bytes() as u64
     }
 
+    /// Returns the bytes of the entry's allocations and of its spilled value. Eviction rates the entry by this size.
+    #[inline]
+    pub(crate) fn content_bytes(&self) -> u64 {
+        self.allocated_bytes() + self.spilled().map_or(0, SpilledValue::bytes)
+    }
+
     /// Returns the whole seconds since the last access.
     pub(crate) fn idle_seconds(&self, now: UnixMillis) -> u32 {
         self.0.tag().access.idle_seconds(now)
@@ -272,7 +278,7 @@ impl Entry {
     #[inline]
     pub(crate) fn touch(&mut self, now: UnixMillis, heat: &EvictionScorer) {
         let tag = self.0.tag();
-        let access = heat.accessed(tag.access, now);
+        let access = heat.accessed(tag.access, || self.content_bytes(), now);
         if access != { tag.access } {
             self.0.set_tag(EntryTag { access, ..tag });
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
-use crate::entry::{Entry, SpilledValue};
+use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
 use crate::log::Effect;
@@ -51,7 +51,7 @@ pub struct EvictionRule {
 /// Which of some entries is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionOrder {
-    /// The entry that is least likely to be used again, by the time and number of its accesses.
+    /// The entry that is least likely to be used again, by the time and number of its accesses. A large entry goes before a small one.
     Coldest,
     /// The one that expires first.
     SoonestToExpire,
@@ -337,23 +337,23 @@ impl Evictor {
         }
         self.slots_without_candidate = 0;
         let access = entry.access();
-        let coldness = heat.coldness(access, now);
+        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
+        let bytes = entry.content_bytes();
+        let score = heat.score(access, bytes, now);
         let noise = noise(entry, self.salt);
         let rank = match (rule.first, deadline) {
-            (EvictionOrder::Coldest, _) => rank_of_coldness(coldness),
+            (EvictionOrder::Coldest, _) => rank_of_coldness(score),
             (EvictionOrder::SoonestToExpire, Some(deadline)) => rank_of_deadline(deadline, now),
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
-        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
-        let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         self.threshold.count(rank, bytes);
         round.evicted.candidate_bytes += bytes;
-        self.heat_tuner.seen(heat, access, coldness);
+        self.heat_tuner.seen(heat, access, bytes, score);
         let evicts = self.threshold.evicts(rank, noise >> 32);
         if evicts {
             round.evicted.bytes += bytes;
-            self.heat_tuner.evicted(access.idle_seconds(now), coldness);
+            self.heat_tuner.evicted(access.idle_seconds(now), score);
         }
         evicts
     }

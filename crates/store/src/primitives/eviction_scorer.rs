@@ -4,10 +4,11 @@
 //! popular keys change quickly, and like LFU when they stay popular.
 //!
 //! ```text
-//! coldness = seconds since the last access / half-life - heat        the coldest entry is evicted
+//! coldness = seconds since the last access / half-life - heat
+//! score    = coldness + log2(size / typical size) / 2                the entry with the highest score is evicted
 //! access:    heat = 1 + log2(1 + 2^(-coldness - (1 if it was accessed before)))
 //! ```
-//! All logarithms are in sixteenths of a doubling.
+//! All logarithms are in sixteenths of a doubling. So an entry of four times the size needs twice the heat to stay.
 //!
 //! One access per second counts, so that most reads write nothing. Under an LFU policy every access counts, and the
 //! half-life is at least a minute: then heat is a frequency that clients can compare.
@@ -28,6 +29,8 @@ const LFU_HALF_LIFE_MIN: f64 = 60.0;
 const GROWTHS: usize = 256;
 /// The value of [`EvictionScorer::bar`] before anything was evicted.
 const NO_BAR: i32 = i32::MAX;
+/// Size changes the score by at most three doublings of heat, because a large value may be costly to compute again.
+const SIZE_PENALTY_MAX: i64 = 3 * STEP;
 /// Evictions between two adjustments of the half-life.
 const EVICTIONS_PER_ADJUSTMENT: u32 = 500;
 
@@ -38,8 +41,10 @@ pub(crate) struct EvictionScorer {
     tracks_frequency: AtomicBool,
     /// How much an entry cools per second, in sixteenths of a doubling times 65536.
     cooling: AtomicU32,
-    /// Entries colder than this are close to eviction, in sixteenths of a doubling.
+    /// Entries with a higher [score](Self::score) than this are close to eviction.
     bar: AtomicI32,
+    /// The mean [logarithm](log_size) of the sizes of entries; 0 until the eviction has examined some.
+    typical_size: AtomicI32,
     /// Accesses to entries close to eviction: to those accessed once before, and to those accessed more often.
     hits: [AtomicU32; 2],
     growth: [u32; GROWTHS],
@@ -55,6 +60,7 @@ impl Default for EvictionScorer {
             tracks_frequency: AtomicBool::new(false),
             cooling: AtomicU32::new(cooling(HALF_LIFE_MIN)),
             bar: AtomicI32::new(NO_BAR),
+            typical_size: AtomicI32::new(0),
             hits: Default::default(),
             growth: std::array::from_fn(growth),
         }
@@ -63,6 +69,13 @@ impl Default for EvictionScorer {
 
 fn cooling(half_life: f64) -> u32 {
     (STEP as f64 * 65536.0 / half_life) as u32
+}
+
+/// Returns about `16 * log2(bytes)`.
+fn log_size(bytes: u64) -> i64 {
+    let bytes = bytes.max(16);
+    // The four bits after the highest one select the sixteenth of a doubling.
+    i64::from(bytes.ilog2()) * STEP + (bytes >> (bytes.ilog2() - 4) & 15) as i64
 }
 
 /// Returns pseudo-random bits for rounding.
@@ -98,21 +111,27 @@ impl EvictionScorer {
         self.cooling.store(cooling(seconds.max(min)), Relaxed);
     }
 
-    /// Returns the access bytes after one more access at `now`.
+    /// Returns the access bytes after one more access at `now`. `bytes` returns the size of the entry.
     #[inline]
-    pub(crate) fn accessed(&self, access: AccessStats, now: UnixMillis) -> AccessStats {
+    pub(crate) fn accessed(
+        &self,
+        access: AccessStats,
+        bytes: impl FnOnce() -> u64,
+        now: UnixMillis,
+    ) -> AccessStats {
         // An access that lies ahead is replaced too, since the clock was set back.
         let is_same_second = access == AccessStats::new(now, access.heat());
         match is_same_second && access.heat() > 0 && !self.tracks_frequency.load(Relaxed) {
             true => access,
-            false => self.warmed(access, now),
+            false => self.warmed(access, bytes(), now),
         }
     }
 
-    fn warmed(&self, access: AccessStats, now: UnixMillis) -> AccessStats {
+    fn warmed(&self, access: AccessStats, bytes: u64, now: UnixMillis) -> AccessStats {
         let is_known = access.heat() > 0;
         let coldness = self.coldness(access, now);
-        if coldness > i64::from(self.bar.load(Relaxed)) {
+        let bar = self.bar.load(Relaxed);
+        if bar != NO_BAR && self.score(access, bytes, now) > i64::from(bar) {
             self.hits[usize::from(is_known)].fetch_add(1, Relaxed);
         }
         let before = -coldness - if is_known { STEP } else { 0 };
@@ -123,11 +142,29 @@ impl EvictionScorer {
     }
 
     /// Returns whether an entry is at least as hot as the mean of those that were evicted lately.
-    pub(crate) fn is_hotter_than_evicted(&self, access: AccessStats, now: UnixMillis) -> bool {
-        self.coldness(access, now) <= i64::from(self.bar.load(Relaxed)) + STEP
+    pub(crate) fn is_hotter_than_evicted(
+        &self,
+        access: AccessStats,
+        bytes: u64,
+        now: UnixMillis,
+    ) -> bool {
+        self.score(access, bytes, now) <= i64::from(self.bar.load(Relaxed)) + STEP
     }
 
-    /// Returns how cold an entry is, in sixteenths of a doubling: the coldest is evicted first.
+    /// Returns the coldness of an entry, raised if it is large and lowered if it is small. The highest score is evicted first.
+    #[inline]
+    pub(crate) fn score(&self, access: AccessStats, bytes: u64, now: UnixMillis) -> i64 {
+        let penalty = match self.typical_size.load(Relaxed) {
+            0 => 0,
+            typical => (log_size(bytes) - i64::from(typical)) / 2,
+        };
+        // If a cache turns over within seconds, no heat builds up. A large key that is read every second must stay there too.
+        let is_in_use = access.heat() > 0 && access.idle_seconds(now) <= 1;
+        self.coldness(access, now)
+            + penalty.clamp(-SIZE_PENALTY_MAX, if is_in_use { 0 } else { SIZE_PENALTY_MAX })
+    }
+
+    /// Returns how cold an entry is, in sixteenths of a doubling.
     pub(crate) fn coldness(&self, access: AccessStats, now: UnixMillis) -> i64 {
         let cooled = u64::from(access.idle_seconds(now)) * u64::from(self.cooling.load(Relaxed));
         (cooled >> 16) as i64 - i64::from(access.heat())
@@ -141,8 +178,10 @@ pub(crate) struct HeatTuner {
     idle_seconds: f64,
     /// The half-life divided by `idle_seconds`; 0 before the first adjustment.
     factor: f64,
-    /// Mean coldness of evicted entries.
+    /// Mean score of evicted entries.
     bar: f64,
+    /// Mean [logarithm](log_size) of the sizes of examined entries; 0 before the first one.
+    typical_size: f64,
     /// Entries seen close to eviction: those accessed once, and those accessed more often.
     seen: [f64; 2],
     hits: [f64; 2],
@@ -153,27 +192,36 @@ pub(crate) struct HeatTuner {
 impl HeatTuner {
     /// Counts an entry that the eviction has examined.
     #[inline]
-    pub(crate) fn seen(&mut self, heat: &EvictionScorer, access: AccessStats, coldness: i64) {
-        if coldness > i64::from(heat.bar.load(Relaxed)) {
+    pub(crate) fn seen(
+        &mut self,
+        heat: &EvictionScorer,
+        access: AccessStats,
+        bytes: u64,
+        score: i64,
+    ) {
+        let weight = if self.typical_size == 0.0 { 1.0 } else { 0.001 };
+        self.typical_size += (log_size(bytes) as f64 - self.typical_size) * weight;
+        if score > i64::from(heat.bar.load(Relaxed)) {
             self.seen[usize::from(access.heat() > 0)] += 1.0;
         }
     }
 
     /// Counts an evicted entry.
     #[inline]
-    pub(crate) fn evicted(&mut self, idle_seconds: u32, coldness: i64) {
+    pub(crate) fn evicted(&mut self, idle_seconds: u32, score: i64) {
         let idle = f64::from(idle_seconds);
-        let coldness = coldness as f64;
+        let score = score as f64;
         if self.factor == 0.0 {
-            (self.idle_seconds, self.factor, self.bar) = (idle.max(1.0), 1.0, coldness);
+            (self.idle_seconds, self.factor, self.bar) = (idle.max(1.0), 1.0, score);
         }
         self.evictions += 1;
         self.idle_seconds += (idle - self.idle_seconds) / 1000.0;
-        self.bar += (coldness - self.bar) / 100.0;
+        self.bar += (score - self.bar) / 100.0;
     }
 
     /// Adjusts the rule to the statistics.
     pub(crate) fn adjust(&mut self, heat: &EvictionScorer) {
+        heat.typical_size.store(self.typical_size.round() as i32, Relaxed);
         if self.factor == 0.0 {
             return;
         }
@@ -216,10 +264,10 @@ mod tests {
         let mut access = AccessStats::at(UnixMillis(0));
         let mut before = 0;
         for second in 0..5 {
-            access = heat.accessed(access, UnixMillis(second * SECOND));
+            access = heat.accessed(access, || 100, UnixMillis(second * SECOND));
             assert!(access.heat() > before, "second {second}: {access:?}");
             before = access.heat();
-            let again = heat.accessed(access, UnixMillis(second * SECOND + 500));
+            let again = heat.accessed(access, || 100, UnixMillis(second * SECOND + 500));
             assert_eq!(again, access, "one step a second");
         }
         let cold = |access, second| heat.coldness(access, UnixMillis(second * SECOND));

@@ -329,7 +329,11 @@ impl Entries<'_> {
     pub(crate) fn accessed(&self, location: KeyLocation, now: UnixMillis) -> AccessStats {
         let old = location.bucket.and_then(|index| self.tables.get(index));
         old.map_or(AccessStats::at(now), |entry| {
-            self.shared.heat(entry.db().kind()).accessed(entry.access(), now)
+            self.shared.heat(entry.db().kind()).accessed(
+                entry.access(),
+                || entry.content_bytes(),
+                now,
+            )
         })
     }
 

@@ -116,7 +116,9 @@ impl Entries<'_> {
     pub fn is_warm(&self, now: UnixMillis, db: Db, key: &[u8]) -> bool {
         let entry = self.find(db, key).and_then(|index| self.tables.get(index));
         let heat = self.shared.heat(DbKind::Sharded);
-        entry.is_some_and(|entry| heat.is_hotter_than_evicted(entry.access(), now))
+        entry.is_some_and(|entry| {
+            heat.is_hotter_than_evicted(entry.access(), entry.content_bytes(), now)
+        })
     }
 
     /// Returns the entry of `key` like [`get`](Self::get), but does not count the access of a stub, whose command runs again.

@@ -270,3 +270,35 @@ fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_whose_clo
         assert_eq!(target.frequency(now, db, key), source.frequency(now, db, key));
     }
 }
+
+#[test]
+fn rarely_read_large_values_go_before_small_ones_and_a_large_key_in_steady_use_stays() {
+    const SMALL_KEYS: u64 = 5_000;
+    const STEADY: u64 = 1 << 40;
+    let keyspace = Keyspace::new(1, |_| ());
+    let mut evictor = Evictor::new(DbKind::Sharded, 7);
+    let put_large = |now, number| {
+        let key = key(number);
+        keyspace.lock(Slot::of_key(&key)).entries().put(
+            now,
+            Db::default(),
+            &key,
+            &[0; 100_000],
+            None,
+        );
+    };
+    let mut misses = 0;
+    put_large(UnixMillis(0), STEADY);
+    // The large values turn the cache over in 35 seconds, and each small key is read every 50 seconds.
+    for second in 0..1_000 {
+        let now = UnixMillis(1000 * second);
+        for number in (second % 50..SMALL_KEYS).step_by(50).filter(|it| !get(&keyspace, now, *it)) {
+            misses += u64::from(second >= 500);
+            put(&keyspace, now, number, None);
+        }
+        put_large(now, SMALL_KEYS + second);
+        assert!(second % 5 > 0 || get(&keyspace, now, STEADY), "second {second}");
+        assert!(evict(&keyspace, &mut evictor, (COLDEST, now), 4_500_000));
+    }
+    assert!(misses < SMALL_KEYS, "{misses} of {} reads of small keys", 10 * SMALL_KEYS);
+}
