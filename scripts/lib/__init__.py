@@ -6,6 +6,7 @@ programs    where annulet, Valkey, Redis and other programs come from
 servers     a cluster of annulet, and single servers
 cgroups     memory limits like those of a container
 fill        keys that make a node full
+records     realistic values that can be compressed
 browser     headless Chromium
 
 Each subpackage belongs to the script of its name.

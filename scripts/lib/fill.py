@@ -1,5 +1,6 @@
 """Fills DataNodes with keys that expire. Under the policy volatile-lru, a full node evicts only these keys."""
 import itertools
+import random
 
 from . import require
 
@@ -9,12 +10,15 @@ TIME_TO_LIVE_S = 3600
 FULL_NODE_ENV = {"ANNULET_DATANODE__MAXMEMORY": "70%", "ANNULET_DATANODE__MAXMEMORY_POLICY": "volatile-lru",
                  "ANNULET_DATANODE__UNSHARDED_MAXMEMORY_POLICY": "noeviction"}
 _numbers = itertools.count()
+# Each value is another part of these bytes, so that it does not shrink even with a dictionary.
+_noise = memoryview(random.randbytes(16 << 20))
 
 
 def set_requests(value_bytes, count):
-    """Encoded requests that set `count` new keys."""
-    rest = b"\r\n$%d\r\n%s\r\n$2\r\nEX\r\n$4\r\n%d\r\n" % (value_bytes, b"x" * value_bytes, TIME_TO_LIVE_S)
-    return b"".join([b"*5\r\n$3\r\nSET\r\n$15\r\nfill:%010d%s" % (next(_numbers), rest) for _ in range(count)])
+    """Encoded requests that set `count` new keys to values that cannot be compressed."""
+    request = b"*5\r\n$3\r\nSET\r\n$15\r\nfill:%%010d\r\n$%d\r\n%%s\r\n$2\r\nEX\r\n$4\r\n%d\r\n" % (value_bytes, TIME_TO_LIVE_S)
+    starts = random.choices(range(len(_noise) - value_bytes), k=count)
+    return b"".join([request % (next(_numbers), _noise[start:start + value_bytes]) for start in starts])
 
 
 def write(connection, value_bytes, total_bytes):

@@ -122,10 +122,17 @@ impl Flags {
     pub const IGNORES_VALUES: Self = Self(1 << 51);
     /// Is a read that has to run once for each request, because its reply is random or because it is called for a side effect.
     pub const NO_COALESCING: Self = Self(1 << 52);
+    /// Is a write that runs on a full node too, but may store a compressed value as a plain one. So keys are evicted before it.
+    pub const MAY_DECOMPRESS: Self = Self(1 << 53);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    /// Returns whether any flag of `other` is in this set.
+    pub const fn intersects(self, other: Self) -> bool {
+        self.0 & other.0 != 0
     }
 
     /// Returns whether every flag of `other` is in this set.

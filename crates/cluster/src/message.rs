@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::ClusterPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
+pub use compression_stats::CompressionStats;
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
 pub use load::{
@@ -468,6 +469,7 @@ impl fmt::Display for MalformedMessage {
 
 impl std::error::Error for MalformedMessage {}
 
+mod compression_stats;
 mod disk_report;
 mod health_report;
 mod load;

@@ -83,6 +83,11 @@ function memory({ memory_bytes: used, memory_bytes_max: limit }) {
   return [bytes(used), element("small", "", ` of ${bytes(limit)}`), element("span", "meter", level)];
 }
 
+function compression({ compression: stats }) {
+  if (!stats) return bytes(null);
+  return [`${bytes(stats.saved_bytes)} saved`, element("small", "", ` for ${duration(stats.cpu_ms * 1e6)} of CPU`)];
+}
+
 /** Shows everything that depends on the node in focus. */
 function showNodes() {
   const focus = [hovered, pinned].find((id) => overview.nodes.some((node) => node.id === id));
@@ -94,6 +99,7 @@ function showNodes() {
     ["As replica", "number optional", (it) => exact(it.replica_slots)],
     ["Keys", "number", (it) => count(keysOf(it))],
     ["Memory", "number memory", memory],
+    ...(overview.nodes.some((it) => it.compression?.values) ? [["Compression", "number memory", compression]] : []),
     ["Clients", "number optional", (it) => exact(it.connections)],
     ["Requests/s", "number", (it) => count(sample(it)?.requests)],
     ["Latency p99", "number", (it) => duration(sample(it)?.p99_nanos)],

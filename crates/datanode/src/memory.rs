@@ -5,7 +5,7 @@
 //!
 //! [Expired keys](expiry) go first: before a key is evicted or a write is refused, the slots that have any are scanned.
 //!
-//! A node that [spills](spill) evicts only when that frees no memory.
+//! Cold strings are [compressed](compression) before keys are evicted. A node that [spills](spill) evicts only when that frees no memory.
 //!
 //! The sharded and the unsharded databases share the limit. Each kind has its own policy, and a reserve that the other cannot
 //! take (decision 0045).
@@ -13,6 +13,7 @@
 pub(crate) mod access_reports;
 mod background;
 pub(crate) mod capacity;
+pub(crate) mod compression;
 pub(crate) mod database_sizes;
 mod expiry;
 mod headroom;
@@ -42,6 +43,7 @@ use annulet_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::compression::Compression;
 use self::expiry::ExpiredSearch;
 use self::resident::ResidentMemory;
 use self::spill::Spill;
@@ -77,7 +79,7 @@ const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 /// Under a lower limit even an empty node is full, as a Redis is. Tools set such a limit to provoke `-OOM`.
 const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// The memory of a node's keys: its limit, eviction and spilling.
+/// The memory of a node's keys: its limit, compression, spilling and eviction.
 pub(crate) struct Memory {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
@@ -114,6 +116,9 @@ pub(crate) struct Memory {
     evicted_bytes: AtomicU64,
     /// Resident memory of the process compared with the bytes in use.
     pub(crate) resident: ResidentMemory,
+    pub(crate) compression: Compression,
+    /// Whether a command may meet a spilled value, or the node runs in a test mode that acts after each command.
+    pub(crate) has_command_hooks: bool,
     /// The values on disk, if there is a `spill_dir`.
     pub(crate) spill: Option<Box<Spill>>,
     /// The last measurement of unevictable keys, for heartbeats.
@@ -153,9 +158,9 @@ struct EvictionState {
 }
 
 impl EvictionState {
-    fn new(kind: DbKind, policy: &str) -> Self {
+    fn new(kind: DbKind, policy: EvictionPolicy) -> Self {
         Self {
-            policy: AtomicU8::new(EvictionPolicy::parse(policy).unwrap_or_default() as u8),
+            policy: AtomicU8::new(policy as u8),
             evictor: Mutex::new(Evictor::new(kind, random::u64())),
             backoff_until_ms: AtomicU64::new(0),
             has_skipped: AtomicBool::new(false),
@@ -200,10 +205,8 @@ impl Memory {
             nominal_max: AtomicU64::new(nominal_max(config)),
             ample_below: AtomicU64::new(ample_below(max)),
             commands: CommandLimits::new(usable(max)),
-            evictions: [
-                EvictionState::new(DbKind::Sharded, &config.maxmemory_policy),
-                EvictionState::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
-            ],
+            evictions: DbKind::ALL
+                .map(|kind| EvictionState::new(kind, config.eviction_policy(kind))),
             shortage: Notify::new(),
             samples: AtomicU32::new(config.maxmemory_samples),
             expired_search: Mutex::default(),
@@ -214,6 +217,8 @@ impl Memory {
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             resident: ResidentMemory::default(),
+            compression: Compression::new(),
+            has_command_hooks: spill.is_some() || config.compress_eagerly,
             spill: spill.map(Box::new),
             unevictable: Mutex::default(),
             settings,
@@ -228,9 +233,13 @@ impl Memory {
         memory
     }
 
-    /// Returns the limit that is in effect, in bytes; 0: none. It is higher than `maxmemory` while a database is being copied.
+    /// Returns the limit that is in effect, in bytes; 0: none. It is higher than `maxmemory` while a database is being copied, and
+    /// while the node [compresses its way down](Self::compress_before_evicting) to a lower `maxmemory`.
     pub(crate) fn max(&self) -> u64 {
-        self.with_copy_allowance(self.configured_max())
+        match self.with_copy_allowance(self.configured_max()) {
+            0 => 0,
+            max => max.max(self.compression.interim_max.load(Relaxed)),
+        }
     }
 
     /// Returns `maxmemory` in bytes; 0: none.
@@ -276,6 +285,7 @@ impl Memory {
         self.commands.maxmemory.store(usable(bytes), Relaxed);
         self.clients.set_maxmemory(usable(bytes));
         self.update_budget(|inputs| inputs.maxmemory = bytes);
+        self.update_evictable_keys();
     }
 
     /// Returns the eviction policy of a kind of database.
@@ -299,6 +309,7 @@ impl Memory {
         eviction.policy.store(policy as u8, Relaxed);
         eviction.backoff_until_ms.store(0, Relaxed);
         self.slots.keyspace().track_frequency(kind, policy.is_lfu());
+        self.update_evictable_keys();
     }
 
     /// Sets the limit to `maxmemory`.
@@ -306,15 +317,24 @@ impl Memory {
     /// With "auto" the DataNodes on this machine share its memory. That depends on the members that the node knows now, and stays
     /// when others start later.
     pub(crate) fn set_limit(&self, config: &Config) {
-        let process_bytes = process::memory_limit_bytes();
-        let is_shared = config.maxmemory_bytes().is_none() && process_bytes != u64::MAX;
-        let nodes = if is_shared { self.nodes_on_this_machine() } else { 1 };
+        let nodes = self.nodes_sharing_memory(config);
         self.nominal_max.store(nominal_max(config), Relaxed);
         self.set_max(self.nominal_max() / nodes);
-        self.update_budget(|inputs| inputs.node_bytes = process_bytes / nodes);
+        self.update_budget(|inputs| inputs.node_bytes = process::memory_limit_bytes() / nodes);
         resident::check_room_for_huge_pages(config);
         // Writes that wait for memory may fit under the new limit.
         self.slots.changed();
+    }
+
+    /// Returns the limit in bytes that [`set_limit`](Self::set_limit) would set.
+    fn limit_under(&self, config: &Config) -> u64 {
+        nominal_max(config) / self.nodes_sharing_memory(config)
+    }
+
+    fn nodes_sharing_memory(&self, config: &Config) -> u64 {
+        let is_shared =
+            config.maxmemory_bytes().is_none() && process::memory_limit_bytes() != u64::MAX;
+        if is_shared { self.nodes_on_this_machine() } else { 1 }
     }
 
     /// Changes the inputs of the buffer budget, and passes the new limits on to commands.
@@ -353,6 +373,17 @@ impl Memory {
     /// Returns the bytes that the keys would take if no value were spilled.
     pub(crate) fn content_bytes(&self) -> u64 {
         self.slots.keyspace().used_bytes() + spill::spilled_bytes(self)
+    }
+
+    /// Returns the bytes that the keys would take if no value were spilled or compressed.
+    pub(crate) fn plain_bytes(&self) -> u64 {
+        self.content_bytes() + self.compression.state.saved_bytes()
+    }
+
+    /// Waits while compression or the spiller is making room for `bytes` of keys that another node has sent.
+    pub(crate) async fn until_room_for_import(&self, bytes: usize) {
+        compression::until_room_for_import(self, bytes as u64).await;
+        spill::until_room_for_import(self).await;
     }
 
     /// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.

@@ -222,6 +222,9 @@ fn hash_value(value: Value<'_>, hasher: &mut DefaultHasher) {
     if let Value::Spilled(spilled) = value {
         return hash_value(spilled.pin().value().expect("a spilled value is readable"), hasher);
     }
+    if let Value::Compressed(string) = value {
+        return hash_value(Value::String(&string.decompress()), hasher);
+    }
     if let Some(stream) = value.view::<Stream>() {
         (stream.last_id(), stream.entries_added(), stream.max_deleted_id()).hash(hasher);
         for entry in stream.range(StreamId::MIN, StreamId::MAX) {

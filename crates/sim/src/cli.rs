@@ -54,6 +54,9 @@ struct Args {
     /// Whether the DataNodes spill every value after every command; by default the seed chooses, and with --mutants they do not.
     #[arg(long, value_name = "true|false")]
     spill: Option<bool>,
+    /// Whether the DataNodes compress every string after every command; by default the seed chooses, and with --mutants they do not.
+    #[arg(long, value_name = "true|false")]
+    compress: Option<bool>,
     /// Whether the near cache is on, and clients read hot keys; by default the seed chooses, and with --mutants it is on only for M32.
     #[arg(long)]
     near_cache: Option<bool>,
@@ -84,8 +87,18 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let Args { replicas, replication, data_dirs, etcd, spill, near_cache, switches, full, .. } =
-        args;
+    let Args {
+        replicas,
+        replication,
+        data_dirs,
+        etcd,
+        spill,
+        compress,
+        near_cache,
+        switches,
+        full,
+        ..
+    } = args;
     let mut options = RunOptions {
         faults,
         replicas,
@@ -93,6 +106,7 @@ pub(crate) fn main() -> ExitCode {
         data_dirs,
         etcd,
         spill,
+        compress,
         near_cache,
         switches,
         full,
@@ -104,6 +118,7 @@ pub(crate) fn main() -> ExitCode {
             options.data_dirs = data_dirs.or(mutant.map(Mutant::needs_data_dir));
             options.etcd = etcd.or(mutant.map(Mutant::needs_etcd));
             options.spill = spill.or(mutant.map(|_| false));
+            options.compress = compress.or(mutant.map(|_| false));
             options.near_cache = near_cache.or(mutant.map(|it| it == Mutant::M32));
             options.switches =
                 switches.or(mutant.map(|it| matches!(it, Mutant::M33 | Mutant::M41)));

@@ -22,6 +22,10 @@ const REPLICATION_STREAM: u64 = 0x4e_911c;
 const SPILL_STREAM: u64 = 0x59_1110;
 /// Percentage of seeds in which values are spilled.
 const SPILL_PERCENT: u64 = 20;
+/// The stream of random numbers that decides about eager compression.
+const COMPRESSION_STREAM: u64 = 0xc0_3e55;
+/// Percentage of the seeds without full nodes in which every string is compressed.
+const COMPRESSION_PERCENT: u64 = 20;
 /// The stream of random numbers that decides about the near cache.
 const NEAR_CACHE_STREAM: u64 = 0x4e_a2ca;
 /// Percentage of seeds in which the near cache is on.
@@ -109,6 +113,8 @@ pub struct RunOptions {
     pub etcd: Option<bool>,
     /// Whether the DataNodes spill every value after every command; `None`: the seed chooses.
     pub spill: Option<bool>,
+    /// Whether the DataNodes compress every string after every command; `None`: the seed chooses.
+    pub compress: Option<bool>,
     /// Whether the near cache is on, and clients read hot keys; `None`: the seed chooses.
     pub near_cache: Option<bool>,
     /// Whether an administrator keeps switching the mode of a database; `None`: the seed chooses.
@@ -132,6 +138,8 @@ pub(crate) struct RunPlan {
     pub(crate) has_etcd: bool,
     /// Whether the DataNodes spill every value after every command.
     pub(crate) spills: bool,
+    /// Whether the DataNodes compress every string after every command.
+    pub(crate) compresses: bool,
     /// Whether the near cache is on, and clients read hot keys.
     pub(crate) has_near_cache: bool,
     /// Whether an administrator keeps switching the mode of a database that clients use.
@@ -180,6 +188,11 @@ impl RunPlan {
         plan.switches_modes =
             options.switches.unwrap_or(Random::new(seed, SWITCH_STREAM).percent(SWITCH_PERCENT));
         plan.add_machines(seed, options);
+        // Full nodes compress by themselves. With eager compression, they would hardly ever be full.
+        plan.compresses = options.compress.unwrap_or(
+            plan.memory.is_none()
+                && Random::new(seed, COMPRESSION_STREAM).percent(COMPRESSION_PERCENT),
+        );
         plan
     }
 
@@ -282,6 +295,7 @@ impl RunPlan {
             persistence: None,
             has_etcd: false,
             spills: false,
+            compresses: false,
             has_near_cache: false,
             switches_modes: false,
             memory: None,

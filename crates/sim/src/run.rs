@@ -447,10 +447,11 @@ impl Simulation<'_> {
             None => "",
         };
         let spill = if self.plan.spills { ", spilling" } else { "" };
+        let compress = if self.plan.compresses { ", compressing" } else { "" };
         let near_cache = if self.plan.has_near_cache { ", near cache" } else { "" };
         let full = if self.plan.memory.is_some() { ", full nodes" } else { "" };
         format!(
-            "{replicas}{} {mode} replicas{fsync}{spill}{near_cache}{full}",
+            "{replicas}{} {mode} replicas{fsync}{spill}{compress}{near_cache}{full}",
             change.unwrap_or_default()
         )
     }

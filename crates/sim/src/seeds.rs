@@ -94,6 +94,9 @@ impl SeedRunner {
         if let Some(spill) = self.options.spill {
             command.args(["--spill", &spill.to_string()]);
         }
+        if let Some(compress) = self.options.compress {
+            command.args(["--compress", &compress.to_string()]);
+        }
         if let Some(near_cache) = self.options.near_cache {
             command.args(["--near-cache", &near_cache.to_string()]);
         }

@@ -77,6 +77,8 @@ pub(crate) struct SimCluster {
     pub(crate) persistence: Option<PersistencePlan>,
     /// Whether the DataNodes spill every value after every command.
     spills: bool,
+    /// Whether the DataNodes compress every string after every command.
+    compresses: bool,
     has_near_cache: bool,
     /// The memory limits of the DataNodes; `None`: they have none.
     memory: Option<MemoryPlan>,
@@ -172,6 +174,7 @@ impl SimCluster {
             replication,
             persistence,
             spills,
+            compresses: plan.compresses,
             has_near_cache: plan.has_near_cache,
             memory: plan.memory,
             has_more_memory: Cell::new(false),
@@ -369,6 +372,7 @@ async fn serve(
     if world.has_near_cache {
         config.near_cache_size = 1 << 20;
     }
+    config.compress_eagerly = world.compresses;
     if world.spills {
         config.spill_dir = Some("spill".into());
         (config.spill_max, config.spill_min_value_size, config.spill_eagerly) = (1 << 30, 0, true);

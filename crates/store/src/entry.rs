@@ -7,11 +7,13 @@
 //!
 //! The value is a string. With the flag MEMBERS it is a type byte and the packed bytes of a small collection. A large
 //! entry has the same first eight bytes, followed by a [`LargeEntry`]. So has the stub of a [spilled] value.
+//! A [compressed] string also has the flag MEMBERS, and its block tells it from a collection.
 //!
 //! Invariants: an entry has one owner, and its database and key never change. Other threads may share its large value,
 //! which is then copied before it changes.
 
 mod allocation;
+mod compressed;
 mod entry_ref;
 mod spilled;
 mod value_store;
@@ -20,12 +22,16 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use crate::entry::allocation::{BlockView, EntryBlock, EntryTag, LargeEntry, LargeValue};
+use crate::entry::compressed::FrameInfo;
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::eviction_scorer::EvictionScorer;
 use crate::primitives::{DATABASES, Db, UnixMillis};
 use crate::value::{AnyCollection, Type};
 
+pub(crate) use compressed::{COMPRESSED_STRING_BYTES_MAX, Dictionary, Encoder};
+pub use compressed::{CompressedString, CompressionState, EvictableKeys};
 pub use entry_ref::{EntryRef, Value};
+pub(crate) use spilled::STUB_BYTES;
 pub use spilled::{SPILLED_VALUE_BYTES_MAX, SpillArea, SpilledValue, UnreadableValue, ValuePin};
 pub use value_store::{MemoryValueStore, StoredValue, ValueStore};
 
@@ -74,11 +80,14 @@ impl Entry {
         }
     }
 
-    /// Makes an entry with the value of another one. A large or spilled value is shared, not copied.
+    /// Makes an entry with the value of another one. A large or spilled value is shared, and a compressed value is decompressed.
     pub(crate) fn with_value_of(header: EntryHeader<'_>, source: &Entry) -> Entry {
         match (source.shared_value(), source.value()) {
             (Some(value), _) => Entry::from_shared(header, Arc::clone(value)),
             (None, Value::Spilled(value)) => Entry::stub(header, value.clone()),
+            (None, Value::Compressed(value)) => {
+                Entry::from_shared(header, Arc::new(value.decompress()))
+            }
             (None, value) => match value.collection() {
                 Some(members) => Entry::of_collection(header, members),
                 None => Entry::new(header, source.string()),
@@ -106,6 +115,16 @@ impl Entry {
 
     /// Makes a packed entry. `kind` is MEMBERS for a collection, 0 for a string.
     fn packed(header: EntryHeader<'_>, kind: u8, value: [&[u8]; 2]) -> Entry {
+        Entry::packed_with(header, kind, value, None)
+    }
+
+    #[inline(always)]
+    fn packed_with(
+        header: EntryHeader<'_>,
+        kind: u8,
+        value: [&[u8]; 2],
+        info: Option<FrameInfo>,
+    ) -> Entry {
         let EntryHeader { db, key, expires_at, access } = header;
         let mut tag = EntryTag { meta: meta_of(db) | kind, key_length: 0, access };
         let mut fields = [0; DEADLINE_BYTES + LONG_KEY_BYTES];
@@ -119,13 +138,14 @@ impl Entry {
             Ok(short) => tag.key_length = short,
             Err(_) => {
                 tag.meta |= LONG_KEY;
-                // Packed entries have at most 4 KB, so the length fits.
+                // A block has at most 64 KiB, so the length fits.
                 let long = (key.len() as u32).to_le_bytes();
                 fields[length..length + LONG_KEY_BYTES].copy_from_slice(&long);
                 length += LONG_KEY_BYTES;
             }
         }
-        Entry(EntryBlock::packed(tag, [&fields[..length], key, value[0], value[1]]))
+        let parts = [&fields[..length], key, value[0], value[1]];
+        Entry(EntryBlock::packed(tag, parts, info))
     }
 
     /// Returns database, key, deadline and access time.
@@ -159,6 +179,7 @@ impl Entry {
             BlockView::Packed(bytes) => {
                 match (&bytes[FieldOffsets::of(tag, bytes).value..], tag.meta & MEMBERS) {
                     (string, 0) => Value::String(string),
+                    _ if let Some(string) = self.compressed_string() => Value::Compressed(string),
                     ([of, packed @ ..], _) => {
                         Value::Packed(Type::of(*of).unwrap_or(Type::String), packed)
                     }
@@ -173,9 +194,18 @@ impl Entry {
         }
     }
 
-    /// Returns the bytes of a string, an empty slice for other types.
+    /// Returns the bytes behind the key of a packed entry, an empty slice for a large one.
+    fn packed_value(&self) -> &[u8] {
+        match self.0.view() {
+            BlockView::Packed(bytes) => &bytes[FieldOffsets::of(self.0.tag(), bytes).value..],
+            BlockView::Large(_) => &[],
+        }
+    }
+
+    /// Returns the bytes of a plain string, an empty slice for other types.
     #[inline]
     pub(crate) fn string(&self) -> &[u8] {
+        debug_assert!(!self.is_compressed(), "a compressed string is read as a plain one");
         self.value().as_string().unwrap_or_default()
     }
 
@@ -199,9 +229,7 @@ impl Entry {
     /// Returns the memory of the value alone, in bytes.
     pub(crate) fn value_bytes(&self) -> u64 {
         match self.0.view() {
-            BlockView::Packed(bytes) => {
-                (bytes.len() - FieldOffsets::of(self.0.tag(), bytes).value) as u64
-            }
+            BlockView::Packed(_) => self.packed_value().len() as u64,
             BlockView::Large(large) => large.value.allocated_bytes() as u64,
         }
     }
@@ -263,10 +291,10 @@ impl Entry {
         self.0.allocated_bytes() as u64
     }
 
-    /// Returns the bytes of the entry's allocations and of its spilled value. Eviction rates the entry by this size.
+    /// Returns the memory that the entry would take if its value were neither compressed nor spilled. Eviction rates the entry by this size.
     #[inline]
     pub(crate) fn content_bytes(&self) -> u64 {
-        self.allocated_bytes() + self.spilled().map_or(0, SpilledValue::bytes)
+        self.allocated_bytes() + self.saved_bytes() + self.spilled().map_or(0, SpilledValue::bytes)
     }
 
     /// Returns the whole seconds since the last access.
@@ -329,6 +357,7 @@ impl Entry {
     /// # Panics
     /// When the string is shorter than `offset + part.len()`.
     pub(crate) fn write_at(&mut self, offset: usize, part: &[u8]) {
+        assert!(!self.is_compressed(), "a compressed string is changed as a plain one");
         let tag = self.0.tag();
         let value = match self.0.view_mut() {
             BlockView::Packed(bytes) => {
@@ -410,9 +439,14 @@ impl Entry {
 
     /// Returns a copy of a packed entry in a new allocation, with this deadline. `None` for a large entry.
     pub(crate) fn reallocated(&self, expires_at: Option<UnixMillis>) -> Option<Entry> {
-        let BlockView::Packed(bytes) = self.0.view() else { return None };
-        let value = &bytes[FieldOffsets::of(self.0.tag(), bytes).value..];
+        let BlockView::Packed(_) = self.0.view() else { return None };
+        let value = self.packed_value();
         let header = EntryHeader { expires_at, ..self.header() };
+        if let Some(string) = self.compressed_string() {
+            let entry = Entry::compressed(header, value, string.length(), string.dictionary());
+            // The block may have no room left for a deadline.
+            return Some(entry.unwrap_or_else(|| Entry::with_value_of(header, self)));
+        }
         Some(Entry::packed(header, self.0.tag().meta & MEMBERS, [value, &[]]))
     }
 }
@@ -448,6 +482,12 @@ pub(crate) struct EntryHeader<'e> {
 }
 
 impl EntryHeader<'_> {
+    /// Returns the bytes that a packed entry holds before its value.
+    fn packed_length(&self) -> usize {
+        let long_key = if u8::try_from(self.key.len()).is_ok() { 0 } else { LONG_KEY_BYTES };
+        self.expires_at.map_or(0, |_| DEADLINE_BYTES) + long_key + self.key.len()
+    }
+
     fn fits_packed(&self, value_length: usize) -> bool {
         self.key.len() + value_length <= PACKED_BYTES_MAX
     }

@@ -1,11 +1,12 @@
 //! The keyspace of one node: all its slots, and the work that spans them.
 //!
 //! A worker [prefetches](prefetch) the keys of a batch, then locks one slot after the other. Active expiry asks
-//! [`Keyspace::due`] for its next slot, and an [`Evictor`] visits the slots in turn.
+//! [`Keyspace::due`] for its next slot, and an [`Evictor`] and a [`Compressor`] visit the slots in turn.
 //!
 //! Threads: all threads share one [`Keyspace`]. What they read without a slot's lock is a hint or a total, and never
 //! determines the content of a key.
 
+mod compress;
 mod evict;
 mod eviction_threshold;
 mod hidden;
@@ -17,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use annulet_ring::{SLOT_COUNT, Slot};
 use dashmap::{DashMap, RwLockWriteGuard};
 
-use crate::entry::{Entry, SpillArea};
+use crate::entry::{CompressionState, Entry, SpillArea};
 use crate::log::ChangeSink;
 use crate::log::backlog::{LogLimits, SlotLogBudget};
 use crate::primitives::key_hash::KeyHasher;
@@ -28,6 +29,7 @@ use crate::slot::shared::SharedState;
 use crate::slot::{ServedCounts, SlotGuard, SlotOwnership};
 use crate::table::bucket::EntryTable;
 
+pub use compress::{CompressionGoal, CompressionResult, Compressor};
 pub use evict::{EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, ResidentKeys};
 pub use prefetch::KeyHash;
 
@@ -83,6 +85,12 @@ impl<S> Keyspace<S> {
     /// Sets where an [`Evictor::spiller`] moves cold values.
     pub fn with_spill_area(mut self, area: Option<Arc<SpillArea>>) -> Keyspace<S> {
         self.shared.spill_area = area;
+        self
+    }
+
+    /// Sets the state that tells which values a [`Compressor`] may compress, and that counts them.
+    pub fn with_compression(mut self, state: Arc<CompressionState>) -> Keyspace<S> {
+        self.shared.compression = state;
         self
     }
 

@@ -3,6 +3,7 @@
 //! - [`Keyspace`]: a concurrent map with 16384 shards, one per slot; [`Keyspace::lock`] returns a [`SlotGuard`].
 //! - [`Entries`]: reads and writes of the entries of one locked slot.
 //! - [`Effect`]: the binary encoding of writes, for migrating and replicating slots.
+//! - [`Compressor`]: compresses cold strings, which reads decompress.
 //! - [`SpillArea`]: values on disk, in a [`ValueStore`] that the caller provides.
 //!
 //! Layers, each of which imports only from later ones: `keyspace`, `slot`, `log`, `table`, `entry`, `value`, `primitives`.
@@ -21,14 +22,14 @@ mod slot;
 mod table;
 pub mod value;
 
-pub use entry::{EntryRef, Value};
+pub use entry::{CompressedString, CompressionState, EntryRef, EvictableKeys, Value};
 pub use entry::{
     MemoryValueStore, SPILLED_VALUE_BYTES_MAX, SpillArea, SpilledValue, StoredValue,
     UnreadableValue, ValuePin, ValueStore,
 };
 pub use keyspace::{
-    EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, KeyHash, Keyspace,
-    ResidentKeys,
+    CompressionGoal, CompressionResult, Compressor, EvictionGoal, EvictionOrder, EvictionResult,
+    EvictionRule, Evictor, KeyHash, Keyspace, ResidentKeys,
 };
 pub use log::{
     ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,

@@ -20,6 +20,7 @@
 
 mod access_report;
 mod checkout;
+mod compression;
 mod database_copy;
 mod defrag;
 mod dump;

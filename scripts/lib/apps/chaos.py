@@ -1,6 +1,7 @@
 """The soak test of all features together: job queues and a cache under random faults lose nothing, and resource use levels off."""
 import collections
 import contextlib
+import hashlib
 import random
 import shutil
 import threading
@@ -65,7 +66,9 @@ class CacheLoad(threading.Thread):
             self._read(keys)
 
     def _value(self, key):
-        return b"%07d %07d " % (key, self._versions[key]) * (VALUE_BYTES // 16)
+        # Repeated bytes would be compressed instead of spilled.
+        name = b"%07d %07d " % (key, self._versions[key])
+        return name + hashlib.shake_128(name).digest(VALUE_BYTES - len(name))
 
     def _write(self, keys):
         for key in keys:

@@ -6,6 +6,7 @@ from ..servers import Cluster, start_redis
 # Each process runs in a folder of its own.
 SPILL_EAGERLY = {"ANNULET_DATANODE__SPILL_DIR": ".", "ANNULET_DATANODE__SPILL_MAX": "8gb",
                  "ANNULET_DATANODE__SPILL_MIN_VALUE_SIZE": 0, "ANNULET_DATANODE__SPILL_EAGERLY": "true"}
+COMPRESS_EAGERLY = {"ANNULET_DATANODE__COMPRESS_EAGERLY": "true"}
 
 
 class ServerPair:
@@ -21,10 +22,16 @@ class ServerPair:
         if options.control:
             self.name, self.annulet_ports = self.oracle_name, [start_redis(processes, oracle, "--hz", 500).port]
         else:
+            env = (SPILL_EAGERLY if options.spill else {}) | (COMPRESS_EAGERLY if options.compress else {})
             cluster = Cluster(processes, programs.annulet(options.annulet), options.nodes, threads=2,
-                              env=SPILL_EAGERLY if options.spill else None, namenode_flags=["--sharded-databases", self.sharded_databases])
-            self.name = f"annulet (nodes: {options.nodes}, sharded databases: {self.sharded_databases}{', spilling' * options.spill})"
+                              env=env, namenode_flags=["--sharded-databases", self.sharded_databases])
+            modes = ", spilling" * options.spill + ", compressing" * options.compress
+            self.name = f"annulet (nodes: {options.nodes}, sharded databases: {self.sharded_databases}{modes})"
             self.annulet_ports = list(cluster.nodes)
+
+    def has_decompressed(self):
+        """Returns whether a node of annulet has read a compressed value."""
+        return any(int(Connection(port).info("compression")["decompressions"]) for port in self.annulet_ports)
 
     def __str__(self):
         return f"{self.name} and {self.oracle_name}"

@@ -1,6 +1,7 @@
 """A client that keeps the sharded database full."""
 import contextlib
 import json
+import os
 import random
 import threading
 
@@ -65,7 +66,8 @@ class Filler:
         """Returns whether the connection still works."""
         numbers = range(self._written, self._written + BATCH_KEYS)
         self._written += BATCH_KEYS
-        commands = [["SET", f"fill:{it}", b"x" * self._random.choice(VALUE_BYTES), "EX", CACHE_TIME_TO_LIVE_S] for it in numbers]
+        # A full node would compress repeated bytes instead of evicting keys.
+        commands = [["SET", f"fill:{it}", os.urandom(self._random.choice(VALUE_BYTES)), "EX", CACHE_TIME_TO_LIVE_S] for it in numbers]
         errors = {error_code(it.reply.error) for it in exchange_with(connection, commands) if it.reply.error}
         if errors & {TIMEOUT, DISCONNECTED}:
             return False

@@ -226,7 +226,7 @@ def export_to_annulet(setup):
     keys = data.assert_equal([setup.port], other.port)
     process = follow(setup, url, "--db", "0:1", "--flush")
     resp.Connection(other.port).query("CONFIG", "SET", "maxmemory", "4mb")
-    source.pipeline([["SET", number, "x" * 10_000] for number in range(3000)])
+    source.pipeline([["SET", number, draw.randbytes(10_000)] for number in range(3000)])
     ended(process, "has evicted keys")
     return f"{keys} keys"
 

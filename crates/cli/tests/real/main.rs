@@ -22,6 +22,7 @@ mod client_library;
 mod cluster_clients;
 mod coalescing;
 mod command_order;
+mod compression;
 mod concurrent_resizes;
 mod connections;
 mod crash;

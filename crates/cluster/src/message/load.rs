@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use annulet_ring::{Epoch, NodeId, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
-use super::{HealthReport, SpillStats, Traffic, Workload};
+use super::{CompressionStats, HealthReport, SpillStats, Traffic, Workload};
 use crate::sharding::SwitchReport;
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.
@@ -118,6 +118,9 @@ pub struct Load {
     /// The databases of which the node serves keys in the other mode, and does not delete them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hidden_databases: Vec<u8>,
+    /// The node's compressed values, if it has ever had any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression: Option<Box<CompressionStats>>,
     /// The node's spill file, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spill: Option<Box<SpillStats>>,

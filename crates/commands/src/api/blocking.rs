@@ -39,9 +39,7 @@ impl Spec {
         let Run::Blocking(BlockingSpec { awaits, .. }) = self.run else { return false };
         match awaits {
             WakeCondition::Value(awaited) | WakeCondition::Source(awaited) => {
-                let mut types = self
-                    .awaited_keys(args)
-                    .filter_map(|at| cx.value(args.at(at)).map(|value| value.type_of()));
+                let mut types = self.awaited_keys(args).filter_map(|at| cx.type_of(args.at(at)));
                 types.any(|found| found == awaited)
             }
             WakeCondition::Change => true,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_resp::{Args, Attachments, Error, Reply};
-use annulet_store::value::{AnyCollection, Collection};
+use annulet_store::value::{AnyCollection, Collection, Type};
 use annulet_store::{
     ColdBox, CollectionEditor, Db, Entries, EntryRef, UnixMillis, Value, WatchToken, WrongType,
 };
@@ -151,6 +151,16 @@ impl<'a> Context<'a> {
     /// Returns the memory of the entries of all locked slots, in bytes.
     pub(crate) fn entry_bytes(&self) -> u64 {
         self.locked.iter().map(Entries::entry_bytes).sum()
+    }
+
+    /// Returns whether a locked slot has compressed values, which take longer to read.
+    pub(crate) fn has_compressed_values(&self) -> bool {
+        self.locked.iter().any(|it| it.saved_bytes() > 0)
+    }
+
+    /// Compresses every string of the locked slots. For tests.
+    pub fn compress_all(&mut self) {
+        self.locked.iter_mut().for_each(Entries::compress_all);
     }
 
     /// Runs a part of a command in another database.
@@ -293,7 +303,7 @@ impl<'a> Context<'a> {
 
     /// Marks the key as used; returns whether it exists.
     pub fn touch(&mut self, key: &[u8]) -> bool {
-        self.entry(key).is_some()
+        self.look_up(key, Entries::touch).is_some()
     }
 
     /// Returns whether the key exists, without marking it as used.
@@ -303,7 +313,12 @@ impl<'a> Context<'a> {
 
     /// Returns the value of the key, without marking it as used.
     pub fn value(&mut self, key: &[u8]) -> Option<Value<'_>> {
-        self.peek(key).map(EntryRef::value)
+        self.look_up(key, Entries::peek_plain).map(EntryRef::value)
+    }
+
+    /// Returns the type of the key's value, without marking it as used.
+    pub fn type_of(&mut self, key: &[u8]) -> Option<Type> {
+        self.peek(key).map(|entry| entry.value().type_of())
     }
 
     /// Returns the deadline of the key, if it exists, without marking it as used.
@@ -507,23 +522,24 @@ impl<'a> Context<'a> {
     /// Returns the live entry of a key and marks it as used; counts the hit or miss.
     #[inline]
     fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
-        let now = self.now;
-        let db = self.db;
-        let index = self.index(key);
-        let entry = self.locked[index].get(now, db, key);
-        match entry {
-            Some(_) => self.hits += 1,
-            None => missed(&mut self.misses, &mut self.events, db, key),
-        }
-        entry
+        self.look_up(key, Entries::get)
     }
 
-    /// Returns the live entry of a key without marking it as used; counts the hit or miss.
+    /// Returns the live entry of a key without marking it as used; counts the hit or miss. Its value may be compressed.
     fn peek(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
-        let now = self.now;
+        self.look_up(key, Entries::peek)
+    }
+
+    /// Returns what `find` returns for the key in its slot, and counts the hit or miss.
+    #[inline(always)]
+    fn look_up<'e>(
+        &'e mut self,
+        key: &[u8],
+        find: impl FnOnce(&'e mut Entries<'a>, UnixMillis, Db, &[u8]) -> Option<EntryRef<'e>>,
+    ) -> Option<EntryRef<'e>> {
         let db = self.db;
         let index = self.index(key);
-        let entry = self.locked[index].peek(now, db, key);
+        let entry = find(&mut self.locked[index], self.now, db, key);
         match entry {
             Some(_) => self.hits += 1,
             None => missed(&mut self.misses, &mut self.events, db, key),

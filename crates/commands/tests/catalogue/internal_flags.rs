@@ -25,6 +25,7 @@ fn no_row_inherits_a_flag_that_is_meant_for_another_command() {
         (Flags::TRANSACTION_PARTS, ""),
         (Flags::LOADS_OWN_VALUE, "get"),
         (Flags::KEEPS_VALUE, "getex"),
+        (Flags::MAY_DECOMPRESS, "getex move persist rename renamenx"),
         (Flags::SECRET_ARGUMENTS, "auth"),
         (Flags::SECRET_OPTIONS, "acl|dryrun acl|setuser hello"),
         (Flags::SECRET_SETTINGS, "config"),

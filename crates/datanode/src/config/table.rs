@@ -11,7 +11,7 @@ use annulet_net::secret::Secret;
 use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_ring::{Incarnation, InvalidIncarnation};
-use annulet_store::SPILLED_VALUE_BYTES_MAX;
+use annulet_store::{DbKind, SPILLED_VALUE_BYTES_MAX};
 
 use super::eviction_policy::EvictionPolicy;
 use super::fsync_policy::FsyncPolicy;
@@ -158,6 +158,10 @@ annulet_net::settings! {
         unsharded_maxmemory_policy: String = "noeviction".into(), policy;
         /// How many keys a node compares to choose a key to evict. A higher number is more exact, but slower.
         maxmemory_samples: u32 = 16, integer::<u32>(1..=64);
+        /// Whether a full node compresses rarely used strings before it evicts keys. Only keys that the policy may evict are compressed.
+        compression: bool = true, boolean;
+        /// Compresses every string after every command, even if memory is free. This is very slow, and is meant only for tests.
+        compress_eagerly: bool = false, boolean;
         /// The memory limit for the input and output buffers of all clients together, such as "64mb". With 0, the node chooses a limit
         /// automatically.
         maxmemory_clients: u64 = 0, client_buffers;
@@ -217,6 +221,16 @@ impl Config {
     /// When the TLS settings are incomplete, or a file cannot be used.
     pub(crate) fn load_tls(&self, peer_address: &str) -> Result<TlsContext, TlsConfigError> {
         annulet_net::load_server_tls!(self, Some(peer_address.to_owned()))
+    }
+
+    /// Returns the eviction policy of a kind of database.
+    pub(crate) fn eviction_policy(&self, kind: DbKind) -> EvictionPolicy {
+        let name = if kind == DbKind::Sharded {
+            &self.maxmemory_policy
+        } else {
+            &self.unsharded_maxmemory_policy
+        };
+        EvictionPolicy::parse(name).unwrap_or_default()
     }
 
     /// Returns `maxmemory` in bytes; `None` for "auto".

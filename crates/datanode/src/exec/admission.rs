@@ -107,7 +107,8 @@ pub(super) fn admit<'n, T>(
     work: impl FnOnce(&mut LockedSlots<'_, 'n>) -> T,
 ) -> Result<T, Refusal> {
     let node = invocation.node;
-    let may_grow = call.spec.flags.contains(Flags::DENY_OOM) || call.spec.runs_other_commands();
+    let may_grow = call.spec.flags.intersects(Flags::DENY_OOM.and(Flags::MAY_DECOMPRESS))
+        || call.spec.runs_other_commands();
     if may_grow
         && (!node.memory.is_below_limit(call.db, Some(call.args))
             || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind()))
@@ -265,6 +266,11 @@ fn make_room(
     slots: &[Slot],
 ) -> Result<bool, Refusal> {
     let node = invocation.node;
+    // Such a command is never refused. A value that it decompresses is evictable, so there is room unless that value is gone.
+    let may_only_decompress = call.spec.flags.contains(Flags::MAY_DECOMPRESS);
+    if may_only_decompress && node.memory.compression.state.values() == 0 {
+        return Ok(false);
+    }
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
     let fits = match spill::room_for_write(&node.memory) {
@@ -285,7 +291,7 @@ fn make_room(
     let is_full =
         !fits || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind());
     // Scripts and transactions decide by their own commands and flags, before their first write.
-    if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
+    if is_full && !call.spec.runs_other_commands() && !call.is_blocked && !may_only_decompress {
         node.stats.refusals.add("OOM", 1);
         return Err(Refusal::OutOfMemory(OomAdvice::new(node, call.db)));
     }

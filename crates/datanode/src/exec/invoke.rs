@@ -205,7 +205,7 @@ impl<'n> Invocation<'n> {
         } else if !spec.is_short() || !spec.keys.is_single() {
             reply.limit(node.memory.read_reply_bytes_max());
         }
-        let mut outcome = if node.memory.spill.is_some() {
+        let mut outcome = if node.memory.has_command_hooks {
             self.load_and_run(call, context, reply)
         } else {
             self.run(call, context, reply)
@@ -293,7 +293,7 @@ impl<'n> Invocation<'n> {
         }
     }
 
-    /// Runs a command on a node that spills.
+    /// Runs a command on a node that spills, or that compresses eagerly.
     #[inline(never)]
     fn load_and_run(
         &mut self,
@@ -322,6 +322,9 @@ impl<'n> Invocation<'n> {
             context.spill_all();
             // With the slots locked, so that the next command has to read from the store.
             spill.flush();
+        }
+        if node.settings.initial.compress_eagerly {
+            context.compress_all();
         }
         outcome
     }

@@ -61,7 +61,7 @@ pub(crate) async fn apply_copy(
         node.slots.wait_while(|| log.has_backpressure() && log.fault().is_none()).await;
         log.fault().map_or(Ok(()), |fault| Err(fault.error()))?;
     }
-    spill::until_room_for_import(&node.memory).await;
+    node.memory.until_room_for_import(effects.len()).await;
     if node.memory.has_copy_exhausted_system() {
         return Err(Error::Other(format!("{MEMORY_EXHAUSTED} {COPY_TOO_LARGE}")));
     }

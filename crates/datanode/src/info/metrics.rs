@@ -7,6 +7,7 @@
 mod buffers;
 mod cluster;
 mod commands;
+mod compression;
 mod endpoints;
 mod human_bytes;
 mod labels;
@@ -66,7 +67,7 @@ impl InfoSection {
 }
 
 /// All sections, in the order in which INFO shows them.
-const SECTIONS: [InfoSection; 17] = [
+const SECTIONS: [InfoSection; 18] = [
     InfoSection::by_default("Server", server::SERVER),
     InfoSection::by_default("Clients", server::CLIENTS),
     InfoSection::by_default("Memory", memory::MEMORY),
@@ -82,6 +83,7 @@ const SECTIONS: [InfoSection; 17] = [
     InfoSection::by_default("Cluster", cluster::CLUSTER),
     InfoSection::by_default("Annulet", cluster::ANNULET),
     InfoSection::by_default("Buffers", buffers::BUFFERS),
+    InfoSection::by_default("Compression", compression::COMPRESSION),
     InfoSection::by_default("Spill", spill::SPILL),
     InfoSection::labelled(KEYSPACE, labels::write_databases),
 ];

@@ -55,6 +55,7 @@ impl Memory {
             let max = self.max();
             if max == 0 {
                 self.resident.set_wasted(0);
+                self.check_compression(0);
                 continue;
             }
             // Growth during a long pause, an import, the copy of a database or loading is no measure of the write rate.
@@ -66,6 +67,7 @@ impl Memory {
             self.check_resident_memory(resident_bytes, max);
             let written = self.slots.keyspace().used_bytes() + stats::get(&self.evicted_bytes);
             let target = max - headroom.bytes(written, max);
+            self.check_compression(target);
             expiry_grace.update(self, target);
             let started_ms = clock::boot_millis();
             while !spill::is_active(self) && !self.awaits_expiry.load(Relaxed) {

@@ -4,10 +4,9 @@
 use annulet_cluster::message::{SlotSize, UnevictableMemory};
 use annulet_net::process;
 use annulet_ring::Slot;
-use annulet_store::{Db, DbKind, EvictionRule};
+use annulet_store::{Db, DbKind, EvictableKeys, EvictionRule};
 
-use super::Memory;
-use super::spill;
+use super::{EvictionPolicy, Memory, spill};
 use crate::state::memory_levels::{self as levels, MemoryLevel};
 use crate::state::slots::slot_stats::SlotStats;
 
@@ -31,10 +30,18 @@ pub(crate) struct ImportCapacity<'a> {
 impl<'a> ImportCapacity<'a> {
     /// Reads the settings of a node.
     pub(crate) fn of(memory: &'a Memory) -> Self {
-        let max = memory.max();
+        Self::under(memory, memory.max(), |kind| memory.policy(kind))
+    }
+
+    /// Returns the capacity that a node has under the limit `max` and these policies.
+    pub(super) fn under(
+        memory: &'a Memory,
+        max: u64,
+        policy: impl Fn(DbKind) -> EvictionPolicy,
+    ) -> Self {
         // Else the system runs out of memory before anything is evicted.
         let is_effective = max > 0 && max <= system_bytes(levels::SYSTEM_LIMIT);
-        let rule = |kind| memory.policy(kind).rule().filter(|_| is_effective);
+        let rule = |kind| policy(kind).rule().filter(|_| is_effective);
         Self {
             memory,
             limit_bytes: if is_effective { max } else { system_bytes(levels::SYSTEM_DEFAULT) },
@@ -52,6 +59,16 @@ impl<'a> ImportCapacity<'a> {
     pub(crate) fn without_eviction(self) -> Self {
         let limit_bytes = self.limit_bytes.saturating_sub(self.memory.resident.wasted());
         Self { limit_bytes, sharded: None, unsharded: None, ..self }
+    }
+
+    /// Returns which keys of a kind of database may be evicted.
+    pub(super) fn evictable_keys(&self, kind: DbKind) -> EvictableKeys {
+        EvictableKeys::of(if kind == DbKind::Sharded { self.sharded } else { self.unsharded })
+    }
+
+    /// Returns the bytes that keys may take in memory.
+    pub(super) fn memory_limit_bytes(&self) -> u64 {
+        self.limit_bytes
     }
 
     /// Returns whether the process is about to run out of memory.
@@ -80,6 +97,7 @@ impl<'a> ImportCapacity<'a> {
         let spilled_bytes = |slot| {
             let mut on_disk = self.memory.slots.stats(slot);
             on_disk.content_bytes -= on_disk.bytes;
+            on_disk.saved_bytes = 0;
             self.slot_bytes(slot, &on_disk)
         };
         Slot::all().filter(|slot| self.may_keep(*slot)).map(spilled_bytes).sum()
@@ -118,6 +136,11 @@ impl<'a> ImportCapacity<'a> {
 
     /// Returns approximately the bytes of a slot's unevictable keys.
     fn slot_bytes(&self, slot: Slot, figures: &SlotStats) -> u64 {
+        self.unevictable_plain_bytes(slot, figures).min(figures.content_bytes)
+    }
+
+    /// Returns approximately the bytes that a slot's unevictable keys take if no value is compressed.
+    pub(super) fn unevictable_plain_bytes(&self, slot: Slot, figures: &SlotStats) -> u64 {
         if figures.keys == 0 || !self.may_keep(slot) {
             return 0;
         }
@@ -126,11 +149,11 @@ impl<'a> ImportCapacity<'a> {
             false => (self.sharded, DbKind::Sharded),
         };
         if rule.is_none() {
-            return figures.content_bytes;
+            return figures.plain_bytes();
         }
         // As if all keys of the slot were of the same size.
         let volatile = kind.databases().map(|db| figures.database(db).expires).sum();
-        figures.content_bytes / figures.keys * figures.keys.saturating_sub(volatile)
+        figures.plain_bytes() / figures.keys * figures.keys.saturating_sub(volatile)
     }
 
     /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have a size. Must not be

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_cluster::sharding::{NodeCapacity, Sharding};
 use annulet_net::process;
 use annulet_ring::{DATABASES, Slot};
-use annulet_store::{Db, EvictionRule};
+use annulet_store::{Db, EvictableKeys};
 
 use super::capacity::ImportCapacity;
 use super::{Memory, spill};
@@ -61,8 +61,12 @@ impl Memory {
 
     /// Raises the limit for hidden keys of this many `bytes`, and for nothing else. With 0, the limit is `maxmemory` again.
     pub(crate) fn allow_for_hidden_keys(&self, bytes: u64) {
+        // Eviction reads the limit under this lock.
+        let settings = self.settings.current.lock();
         self.slots.keyspace().set_copy_bytes(bytes);
         if self.copy_allowance_max.swap(bytes, Relaxed) != bytes {
+            self.compress_before_evicting();
+            drop(settings);
             self.update_budget_for_copy();
         }
     }
@@ -98,7 +102,8 @@ impl Memory {
             used_bytes,
             limit_bytes,
             unevictable_bytes: capacity.used_bytes(),
-            is_database_unevictable: self.max() == 0 || self.eviction_reach(old) == 0,
+            is_database_unevictable: self.max() == 0
+                || self.evictable_keys(old) == EvictableKeys::None,
             memory_room_bytes: if has_free { room.max(signed(free_bytes)) } else { room },
             disk_room_bytes: disk_bytes.saturating_sub(spill::spilled_bytes(self)),
         }
@@ -138,16 +143,11 @@ impl Memory {
     /// Returns the name of the eviction policy for the other mode of `old`, if it evicts keys that the present policy keeps.
     pub(crate) fn more_evicting_policy(&self, old: Db) -> Option<&'static str> {
         let new = old.in_other_mode();
-        (self.max() > 0 && self.eviction_reach(new) > self.eviction_reach(old))
+        (self.max() > 0 && self.evictable_keys(new) > self.evictable_keys(old))
             .then(|| self.policy(new.kind()).name())
     }
 
-    /// Returns which keys of a database may be evicted: 0 for none, 1 for those with a TTL, and 2 for all.
-    fn eviction_reach(&self, db: Db) -> u8 {
-        match self.policy(db.kind()).rule() {
-            None => 0,
-            Some(EvictionRule { volatile_only: true, .. }) => 1,
-            Some(_) => 2,
-        }
+    fn evictable_keys(&self, db: Db) -> EvictableKeys {
+        EvictableKeys::of(self.policy(db.kind()).rule())
     }
 }

@@ -210,14 +210,26 @@ impl Memory {
         let may_waste =
             !self.settings.initial.shares_process && used >= levels::WASTE_MEASURED.of(max);
         let now = if may_waste { now } else { 0 };
-        let has_backlogs = self.durability.resync_backlogs.bytes() > 0;
+        // Compressing a large part of the values at once leaves holes as backlogs do.
+        let has_backlogs = self.durability.resync_backlogs.bytes() > 0 || self.max_is_interim();
         let has_recent_backlogs = resident.has_recent_backlogs(has_backlogs, clock::boot_millis());
+        // Compression leaves holes between the plain values that stay, which the defragmentation closes. They cost no key meanwhile, unless
+        // the system is about to run out of memory.
+        let holes = self.compression.state.saved_bytes().min(levels::WASTE_OF_COMPRESSION.of(max));
+        let danger =
+            now.saturating_sub(levels::SYSTEM_LIMIT.of(self.budget_inputs.lock().node_bytes));
+        let counted = |waste: u64| waste.saturating_sub(holes).max(danger.min(waste));
         if !has_recent_backlogs && !self.slots.busy.has_temporary_memory() {
-            resident.add_sample(resident.waste(now, used, max, process::fragmentation_bytes));
+            resident.add_sample(counted(resident.waste(
+                now,
+                used,
+                max,
+                process::fragmentation_bytes,
+            )));
         } else if let Some(lasting) =
             resident.lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis())
         {
-            resident.set_wasted(resident.waste(now, used, max, || lasting));
+            resident.set_wasted(counted(resident.waste(now, used, max, || lasting)));
         }
     }
 

@@ -465,7 +465,7 @@ pub(crate) async fn until_room(memory: &Memory) {
 }
 
 /// Waits while the spiller is making room for migrating slots.
-pub(crate) async fn until_room_for_import(memory: &Memory) {
+pub(super) async fn until_room_for_import(memory: &Memory) {
     until_below(memory, high_watermark).await;
 }
 
@@ -534,6 +534,11 @@ pub(crate) fn apply_in_parts<E>(
 /// Returns the bytes that spilled values would take in memory.
 pub(crate) fn spilled_bytes(memory: &Memory) -> u64 {
     memory.spill.as_ref().map_or(0, |spill| spill.area.bytes())
+}
+
+/// Returns the bytes that have been written to the spill file since the start.
+pub(super) fn written_bytes(memory: &Memory) -> u64 {
+    memory.spill.as_ref().map_or(0, |spill| stats::get(&spill.store.counters.written_bytes))
 }
 
 /// Returns roughly how many bytes of values the node can hold on disk, including those that it has.

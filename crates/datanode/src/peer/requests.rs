@@ -23,7 +23,7 @@ pub(crate) use self::keyspace::{ApplyCopy, CountDatabases, Gather, GatherPart, S
 pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
 pub(crate) use self::read_leases::{AcquireLeases, LeasedRead, RecallLeases, RenewLeases};
 pub(crate) use self::request::PeerRequest;
-pub(crate) use self::status::{AppliedVersion, CountReplicas};
+pub(crate) use self::status::{AppliedVersion, CheckSettings, CountReplicas};
 
 #[cfg(test)]
 mod tests;

@@ -36,6 +36,7 @@ pub(crate) fn join(node: &Node, cluster_id: ClusterId, hash_seed: u64) {
         let keyspace = Keyspace::new(hash_seed, |_| SlotRole::default())
             .with_ownership(ownership_of)
             .with_change_sink(node.durability.clone())
+            .with_compression(Arc::clone(&node.memory.compression.state))
             .with_spill_area(node.memory.spill.as_ref().map(|spill| Arc::clone(&spill.area)));
         // What is loaded must not be logged again.
         if node.durability.persistence.is_some() && !node.lifecycle.is_loading() {

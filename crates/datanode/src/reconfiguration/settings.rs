@@ -26,6 +26,7 @@ use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::config::fsync_policy::FsyncPolicy;
+use crate::memory::compression;
 use crate::node::Node;
 use crate::state::acl;
 
@@ -46,6 +47,7 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         },
         // The snapshot writer reads the current settings.
         "compaction-min-size" => |_, _| {},
+        "compression" => |node, new| node.memory.compression.state.set_enabled(new.compression),
         "fsync" => |node, new| {
             node.durability
                 .log()
@@ -133,7 +135,50 @@ pub fn is_mutable(name: &str) -> bool {
 
 /// Returns whether the setting with this name decides which keys may be evicted.
 pub(super) fn controls_eviction(name: &str) -> bool {
-    matches!(name, "maxmemory" | "maxmemory-policy" | "unsharded-maxmemory-policy")
+    matches!(name, "maxmemory" | "maxmemory-policy" | "unsharded-maxmemory-policy" | "compression")
+}
+
+/// Puts the node's own settings for eviction into effect, except where the cluster's `stored` settings would override them. For the time
+/// in which the node loads its data directory, and has no configuration from the NameNode. CONFIG GET does not show the overrides.
+pub(crate) fn assume_eviction_settings(node: &Node, stored: &Settings) {
+    let current = node.settings.current.lock();
+    let mut overrides = stored.overrides();
+    overrides.retain(|name, _| !node.settings.initial.explicit.contains(name.as_str()));
+    let config = with_eviction_settings(node, &current, &overrides);
+    let settings = Config::settings().iter().filter(|setting| controls_eviction(setting.name()));
+    settings.filter_map(apply_hook).for_each(|apply| apply(node, &config));
+}
+
+/// Checks whether this node has the memory for new values of settings, which are given by their names.
+///
+/// # Errors
+/// When compressed values would have to be decompressed, and would not fit.
+pub(crate) fn check_memory(node: &Node, values: &BTreeMap<String, String>) -> Result<(), Error> {
+    let new = with_eviction_settings(node, &node.settings.current.lock(), values);
+    compression::check_settings(&node.memory, &new).map_err(|reason| Error::ConfigSet {
+        name: values
+            .keys()
+            .rfind(|name| controls_eviction(name))
+            .cloned()
+            .unwrap_or_default()
+            .into(),
+        reason: reason.to_string(),
+    })
+}
+
+/// Returns `config` with those `values` that are valid and control eviction.
+fn with_eviction_settings(
+    node: &Node,
+    config: &Config,
+    values: &BTreeMap<String, String>,
+) -> Config {
+    values.iter().filter(|(name, _)| controls_eviction(name)).fold(
+        config.clone(),
+        |config, (name, text)| {
+            let mut new = config.clone();
+            if parse_into(&mut new, node, name, text).is_ok() { new } else { config }
+        },
+    )
 }
 
 /// Puts the node's own settings into effect when it has joined a cluster. `maxmemory` follows when the node knows the
@@ -306,7 +351,16 @@ impl ConfigChange {
         if has_single_policy && let Some(policy) = change.values.get("maxmemory-policy").cloned() {
             change.values.entry("unsharded-maxmemory-policy".to_owned()).or_insert(policy);
         }
+        if !change.eviction_settings().is_empty() {
+            check_memory(node, &change.values)?;
+        }
         Ok(change)
+    }
+
+    /// Returns the new values of the settings that control eviction, by their names.
+    pub(crate) fn eviction_settings(&self) -> BTreeMap<String, String> {
+        let values = self.values.iter().filter(|(name, _)| controls_eviction(name));
+        values.map(|(name, text)| (name.clone(), text.clone())).collect()
     }
 
     /// Returns whether no setting changes.
@@ -348,6 +402,9 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
             *current = new;
         }
         outcomes.push((name, value, outcome));
+    }
+    if values.iter().any(|(name, _)| controls_eviction(name)) {
+        node.memory.compress_before_evicting();
     }
     // Writes that evict and acknowledgements of replicas take the lock, so it must not wait for a slow log.
     drop(current);

@@ -18,7 +18,7 @@ use super::ports::{BoundPorts, ClientPort};
 use super::{handshake, ports};
 use crate::config::{Config, ConfigError};
 use crate::info::metrics;
-use crate::memory::spill::{self};
+use crate::memory::{compression, spill};
 use crate::node::{Node, NodeResources};
 use crate::peer::scripts;
 use crate::reconfiguration::{assignment, settings};
@@ -196,6 +196,10 @@ impl DataNode {
         let evicting = Arc::clone(&node);
         task::thread("annulet-evictor", async move || {
             evicting.memory.run_background_eviction(&evicting.lifecycle).await
+        })?;
+        let compressing = Arc::clone(&node);
+        task::background_thread("annulet-compress", async move || {
+            compression::run(&compressing.memory, &compressing.lifecycle).await
         })?;
         if node.memory.spill.is_some() {
             let spilling = Arc::clone(&node);
@@ -444,7 +448,11 @@ async fn open(
                 break;
             }
         }
-        node.memory.set_limit(&node.settings.current.lock());
+        {
+            let settings = node.settings.current.lock();
+            node.memory.set_limit(&settings);
+            node.memory.compress_before_evicting();
+        }
         node.memory.warn_of_little_room();
         settings::warn_of_overrides(&node);
         credentials::start(&node).await;

@@ -60,10 +60,14 @@ ascending! {
     WASTE_MEASURED = Share(4);
     /// From this level on, free pages may go back to the system early.
     PAGE_RELEASE = Below(4);
+    /// Below this level, every read leaves a compressed value plain.
+    AMPLE_FOR_PLAIN_VALUES = Below(4);
     /// Without eviction, the largest writes are refused from here on. Smaller ones still fit, so workers can finish their jobs.
     LARGE_WRITE_REFUSAL = Below(8);
     /// `annulet status` reports a node as full if its unevictable keys reach this level.
     REPORTED_AS_FULL = Percent(90);
+    /// Cold strings are compressed above this level.
+    COMPRESSION = Below(10);
     /// A full sync fills its target up to this level.
     FULL_SYNC = Below(FULL_SYNC_HEADROOM_SHARE);
     /// Values are spilled to disk above this level.
@@ -102,6 +106,8 @@ ascending! {
     DEFRAG = Share(12);
     /// Entries are defragmented at once above this level.
     DEFRAG_URGENT = Share(10);
+    /// On a node with compressed values, up to this much more is tolerated.
+    WASTE_OF_COMPRESSION = Share(4);
     /// At most this much counts towards `maxmemory`.
     WASTE_COUNTED_MAX = Share(2);
 }

@@ -503,6 +503,7 @@ impl ControlLink<'_> {
                 || !node.lifecycle.has_opened_ports.load(Relaxed),
             mode_switch: node.migration.mode_switch.report.lock().clone(),
             hidden_databases: node.stats.hidden_databases.lock().clone(),
+            compression: node.memory.compression.heartbeat_stats(),
             spill: memory::spill::heartbeat_stats(&node.memory),
             unreachable: node.network.unreachable.ids(&node.topology.view()),
             unix_ms: Some(clock::unix_millis()),

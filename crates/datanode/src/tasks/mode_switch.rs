@@ -210,8 +210,9 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
                 let new_slot = new.slot_of(key).index();
                 old_bytes[slot.index()] += size.bytes;
                 spillable_bytes[slot.index()] += size.spillable_bytes;
-                new_bytes[new_slot] += size.bytes;
-                unspillable_bytes[new_slot] += size.unspillable_bytes;
+                new_bytes[new_slot] += size.bytes + size.growth_bytes;
+                unspillable_bytes[new_slot] += size.unspillable_bytes
+                    + if size.spillable_bytes == 0 { size.growth_bytes } else { 0 };
             });
             drop(guard);
             time_slice.step().await;

@@ -93,6 +93,7 @@ impl ClusterBuilder {
             persistence: self.persistence,
             has_etcd: false,
             spills: false,
+            compresses: false,
             has_near_cache: false,
             switches_modes: false,
             memory: None,

@@ -1,9 +1,12 @@
 //! The memory block of one entry, behind a pointer of six bytes.
 //!
 //! ```text
-//! packed:  [length u16][tag][bytes]                     exact, never grows
-//! large:   [LARGE  u16][tag][LargeEntry { key, value .. }]   the value has an allocation of its own, which may grow
+//! packed:     [length u16][tag][bytes]                           exact, never grows
+//! compressed: [length u16][tag][bytes][padding][FrameInfo]       a packed block that also owns a reference to a dictionary
+//! large:      [LARGE  u16][tag][LargeEntry { key, value .. }]    the value has an allocation of its own, which may grow
 //! ```
+//!
+//! Every block has an even address. The pointer to a compressed block has its lowest bit set.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -11,6 +14,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::SpilledValue;
+use super::compressed::FrameInfo;
 use crate::primitives::UnixMillis;
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::heap::class_bytes;
@@ -18,6 +22,11 @@ use crate::value::AnyCollection;
 
 /// The length that no packed block has: it marks a large one.
 const LARGE: u16 = u16::MAX;
+
+/// The most bytes that a packed or a compressed block holds.
+pub(super) const BLOCK_BYTES_MAX: usize = LARGE as usize - 1;
+/// The bit that marks the pointer to a compressed block.
+const COMPRESSED: u8 = 1;
 
 /// Bytes of an address that the table keeps. User-space addresses fit in 47 bits unless a program asks for more.
 const ADDRESS_BYTES: usize = 6;
@@ -39,7 +48,7 @@ pub(crate) struct EntryTag {
     pub(crate) access: AccessStats,
 }
 
-const _: () = assert!(size_of::<BlockHeader>() == 8);
+const _: () = assert!(size_of::<BlockHeader>() == 8 && align_of::<BlockHeader>() == 2);
 
 #[repr(C)]
 struct LargeBlock {
@@ -67,14 +76,29 @@ pub(crate) enum LargeValue {
 impl LargeValue {
     /// Returns the bytes of the value's allocations.
     pub(super) fn allocated_bytes(&self) -> usize {
-        // An `Arc` allocates two counters in front of the value.
-        const SHARED: usize = 2 * size_of::<usize>() + size_of::<Vec<u8>>();
         match self {
-            LargeValue::String(value) => class_bytes(SHARED) + class_bytes(value.capacity()),
+            LargeValue::String(value) => string_bytes(value.capacity()),
             LargeValue::Collection(members) => members.heap_bytes() as usize,
             LargeValue::Spilled(_) => class_bytes(SpilledValue::STATE_BYTES),
         }
     }
+}
+
+/// Returns the bytes of the allocations of a large string with this capacity.
+fn string_bytes(capacity: usize) -> usize {
+    // An `Arc` allocates two counters in front of the value.
+    class_bytes(2 * size_of::<usize>() + size_of::<Vec<u8>>()) + class_bytes(capacity)
+}
+
+/// Returns the bytes of the allocations of a large entry with a key and a string of these lengths.
+pub(super) fn large_string_bytes(key_length: usize, length: usize) -> usize {
+    class_bytes(size_of::<LargeBlock>()) + class_bytes(key_length) + string_bytes(length)
+}
+
+/// Returns the bytes of the allocation of a packed or a compressed block that holds `length` bytes.
+#[inline]
+pub(super) fn block_bytes(length: usize, is_compressed: bool) -> usize {
+    class_bytes(layout(length, is_compressed).size())
 }
 
 /// A borrowed view of a block: the packed bytes, or the large entry.
@@ -86,27 +110,33 @@ pub(crate) enum BlockView<B, L> {
 /// An owned, heap-allocated block, packed or large.
 ///
 /// Invariant: the address is that of a `BlockHeader` made by `packed` or by `large`, with exposed provenance. This value alone
-/// owns the allocation, and the length field says which of the two constructors made it.
+/// owns the allocation, and the length field says which of the two constructors made it. [`COMPRESSED`] is added to the address
+/// exactly if `packed` has stored a [`FrameInfo`].
 pub(crate) struct EntryBlock {
     address: [u8; ADDRESS_BYTES],
     owns: PhantomData<LargeBlock>,
 }
 
-// SAFETY: a block owns what it points to: it is as a `Box<[u8]>` or a `Box<LargeEntry>`,
-// and both are `Send`.
+const _: () = {
+    const fn is_thread_safe<T: Send + Sync>() {}
+    is_thread_safe::<(LargeEntry, FrameInfo)>();
+};
+
+// SAFETY: a block owns what it points to: bytes, a `FrameInfo` or a `LargeEntry`, which are all `Send`.
 unsafe impl Send for EntryBlock {}
-// SAFETY: `&Block` gives out only `&[u8]` and `&LargeEntry`, and `LargeEntry` is `Sync`.
+// SAFETY: `&Block` gives out only shared references to those, which are all `Sync`.
 unsafe impl Sync for EntryBlock {}
 
 impl EntryBlock {
-    /// Allocates a packed block that holds `parts` one after the other.
+    /// Allocates a packed block that holds `parts` one after the other. With `info`, it is a compressed block that owns `info`.
     ///
     /// # Panics
     /// If the parts have `u16::MAX` bytes or more together.
-    pub(crate) fn packed(tag: EntryTag, parts: [&[u8]; 4]) -> EntryBlock {
+    #[inline]
+    pub(super) fn packed(tag: EntryTag, parts: [&[u8]; 4], info: Option<FrameInfo>) -> EntryBlock {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         assert!(length < usize::from(LARGE), "a packed block of {length} bytes");
-        let layout = packed_layout(length);
+        let layout = layout(length, info.is_some());
         // SAFETY: the layout is at least as large as `BlockHeader`, so not empty.
         let Some(head) = NonNull::new(unsafe { alloc(layout) }.cast::<BlockHeader>()) else {
             handle_alloc_error(layout)
@@ -121,7 +151,13 @@ impl EntryBlock {
             // SAFETY: `at` stays inside the allocation, or reaches its end with the last part.
             at = unsafe { at.add(part.len()) };
         }
-        EntryBlock::at(head)
+        let mut block = EntryBlock::at(head);
+        if let Some(info) = info {
+            // SAFETY: the layout has room for a `FrameInfo` at this offset, and both are aligned for it.
+            unsafe { head.byte_add(info_offset(length)).cast::<FrameInfo>().write(info) };
+            block.address[0] |= COMPRESSED;
+        }
+        block
     }
 
     /// Allocates a block that owns `large`.
@@ -150,8 +186,30 @@ impl EntryBlock {
     #[inline]
     fn head(&self) -> *mut BlockHeader {
         let [a, b, c, d, e, f] = self.address;
+        // A `BlockHeader` has an even address, so the mark is no part of it.
+        let a = a & !COMPRESSED;
         // `at` has checked that the two missing bytes are zero, and has exposed the provenance.
         std::ptr::with_exposed_provenance_mut(usize::from_le_bytes([a, b, c, d, e, f, 0, 0]))
+    }
+
+    /// Returns whether this is a compressed block. Does not read the block.
+    #[inline]
+    pub(super) fn is_compressed(&self) -> bool {
+        self.address[0] & COMPRESSED != 0
+    }
+
+    /// Returns what a compressed block knows about its value.
+    #[inline]
+    pub(super) fn frame_info(&self) -> Option<&FrameInfo> {
+        // SAFETY: `packed` has written a `FrameInfo` there. It lies behind the bytes that `view_mut` gives out, so nothing has
+        // changed it, and `&self` shares what the block owns.
+        self.info_pointer().map(|info| unsafe { &*info })
+    }
+
+    #[inline]
+    fn info_pointer(&self) -> Option<*mut FrameInfo> {
+        let length = self.is_compressed().then(|| self.length())??;
+        Some(self.head().wrapping_byte_add(info_offset(length)).cast())
     }
 
     #[inline]
@@ -193,7 +251,7 @@ impl EntryBlock {
     /// Returns the bytes of the block's allocations.
     pub(crate) fn allocated_bytes(&self) -> usize {
         match self.view() {
-            BlockView::Packed(bytes) => class_bytes(packed_layout(bytes.len()).size()),
+            BlockView::Packed(bytes) => block_bytes(bytes.len(), self.is_compressed()),
             BlockView::Large(large) => {
                 class_bytes(size_of::<LargeBlock>())
                     + class_bytes(large.key.len())
@@ -214,7 +272,9 @@ impl EntryBlock {
 impl Clone for EntryBlock {
     fn clone(&self) -> EntryBlock {
         match self.view() {
-            BlockView::Packed(bytes) => EntryBlock::packed(self.tag(), [bytes, &[], &[], &[]]),
+            BlockView::Packed(bytes) => {
+                EntryBlock::packed(self.tag(), [bytes, &[], &[], &[]], self.frame_info().cloned())
+            }
             BlockView::Large(large) => EntryBlock::large(self.tag(), large.clone()),
         }
     }
@@ -225,17 +285,34 @@ impl Drop for EntryBlock {
         match self.length() {
             // SAFETY: the mark says that the pointer came from `Box::leak` in `large`; it is owned here alone.
             None => drop(unsafe { Box::from_raw(self.head().cast::<LargeBlock>()) }),
-            // SAFETY: `packed` allocated it with the layout of this very length; it is owned here alone.
-            Some(length) => unsafe {
-                dealloc(self.head().cast::<u8>(), packed_layout(length));
-            },
+            Some(length) => {
+                if let Some(info) = self.info_pointer() {
+                    // SAFETY: `packed` has written a `FrameInfo` there, which is dropped only here.
+                    unsafe { info.drop_in_place() };
+                }
+                // SAFETY: `packed` allocated it with the layout of this very length and mark; it is owned here alone.
+                unsafe { dealloc(self.head().cast::<u8>(), layout(length, self.is_compressed())) };
+            }
         }
     }
 }
 
-/// Returns the layout of a packed block of `length` bytes.
-fn packed_layout(length: usize) -> Layout {
-    match Layout::from_size_align(size_of::<BlockHeader>() + length, align_of::<BlockHeader>()) {
+/// Returns the offset of the [`FrameInfo`] in a compressed block of `length` bytes.
+#[inline]
+fn info_offset(length: usize) -> usize {
+    (size_of::<BlockHeader>() + length).next_multiple_of(align_of::<FrameInfo>())
+}
+
+/// Returns the layout of a packed or a compressed block of `length` bytes.
+#[inline]
+fn layout(length: usize, is_compressed: bool) -> Layout {
+    let (size, align) = match is_compressed {
+        false => (size_of::<BlockHeader>() + length, align_of::<BlockHeader>()),
+        true => {
+            (info_offset(length) + size_of::<FrameInfo>(), align_of::<(BlockHeader, FrameInfo)>())
+        }
+    };
+    match Layout::from_size_align(size, align) {
         Ok(layout) => layout,
         Err(_) => unreachable!("a packed block is shorter than 64 KiB"),
     }
@@ -249,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_packed_block_is_its_parts_and_can_be_written_in_place() {
-        let mut block = EntryBlock::packed(TAG, [b"ab", b"", b"c", b"def"]);
+        let mut block = EntryBlock::packed(TAG, [b"ab", b"", b"c", b"def"], None);
         let BlockView::Packed(bytes) = block.view_mut() else { panic!("packed") };
         assert_eq!(bytes, b"abcdef");
         bytes[5] = b'!';
@@ -258,7 +335,7 @@ mod tests {
         assert_eq!(bytes, b"abcde!");
         assert_eq!((block.tag().meta, block.tag().key_length), (4, 9));
         assert_eq!(block.allocated_bytes(), 16);
-        let empty = EntryBlock::packed(TAG, [&[]; 4]);
+        let empty = EntryBlock::packed(TAG, [&[]; 4], None);
         assert!(matches!(empty.view(), BlockView::Packed([])));
     }
 

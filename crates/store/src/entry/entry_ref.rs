@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::entry::{Entry, SpilledValue};
+use crate::entry::{CompressedString, Entry, SpilledValue};
 use crate::primitives::UnixMillis;
 use crate::value::{AnyCollection, Collection, Hash, Type};
 
@@ -17,24 +17,34 @@ pub enum Value<'e> {
     Large(&'e AnyCollection),
     /// A value on disk, of which only the type is known until it is [loaded](crate::Entries::load).
     Spilled(&'e SpilledValue),
+    /// A compressed string. [`Entries::get`](crate::Entries::get) and [`Entries::peek_plain`](crate::Entries::peek_plain) never return one.
+    Compressed(CompressedString<'e>),
 }
 
 impl<'e> Value<'e> {
     /// Returns the type of the value.
     pub fn type_of(self) -> Type {
         match self {
-            Value::String(_) => Type::String,
+            Value::String(_) | Value::Compressed(_) => Type::String,
             Value::Packed(of, _) => of,
             Value::Large(members) => members.type_of(),
             Value::Spilled(value) => value.value_type(),
         }
     }
 
-    /// Returns the bytes of a string, `None` for other types.
+    /// Returns the length of a plain or compressed string in bytes, `None` for other values.
+    pub fn string_len(self) -> Option<usize> {
+        match self {
+            Value::Compressed(string) => Some(string.length()),
+            value => value.as_string().map(<[u8]>::len),
+        }
+    }
+
+    /// Returns the bytes of a plain string, `None` for other values.
     pub fn as_string(self) -> Option<&'e [u8]> {
         match self {
             Value::String(bytes) => Some(bytes),
-            Value::Packed(..) | Value::Large(_) | Value::Spilled(_) => None,
+            Value::Packed(..) | Value::Large(_) | Value::Spilled(_) | Value::Compressed(_) => None,
         }
     }
 
@@ -51,7 +61,7 @@ impl<'e> Value<'e> {
         match self {
             Value::Packed(of, bytes) if of == T::TYPE => Some(T::view_packed(bytes)),
             Value::Large(members) => T::of(members).map(T::view),
-            Value::String(_) | Value::Packed(..) | Value::Spilled(_) => None,
+            Value::String(_) | Value::Packed(..) | Value::Spilled(_) | Value::Compressed(_) => None,
         }
     }
 
@@ -63,7 +73,7 @@ impl<'e> Value<'e> {
     /// Returns a clone of the collection, `None` for a string. Large collections share their pages with the clone.
     pub fn collection(self) -> Option<AnyCollection> {
         match self {
-            Value::String(_) | Value::Spilled(_) => None,
+            Value::String(_) | Value::Spilled(_) | Value::Compressed(_) => None,
             Value::Packed(of, bytes) => AnyCollection::from_packed(of, bytes),
             Value::Large(members) => Some(members.clone()),
         }
@@ -91,9 +101,10 @@ impl<'e> EntryRef<'e> {
         self.0.idle_seconds(now)
     }
 
-    /// Returns the memory of the entry in bytes: key, value and its bucket in the table.
+    /// Returns the memory of the entry in bytes: key, value and its bucket in the table. A compressed value counts with its plain size,
+    /// because the compressed size tells how similar the value is to those of other keys.
     pub fn memory_bytes(self) -> u64 {
-        self.0.allocated_bytes() + size_of::<Entry>() as u64
+        self.0.allocated_bytes() + self.0.saved_bytes() + size_of::<Entry>() as u64
     }
 
     /// Returns the deadline, `None` if the key does not expire.

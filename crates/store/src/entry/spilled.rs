@@ -24,6 +24,8 @@ use crate::value::{AnyCollection, Type};
 
 /// Larger values stay in memory, since a value is read whole. In bytes of memory.
 pub const SPILLED_VALUE_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// What the stub of a spilled value takes besides its key, in bytes.
+pub(crate) const STUB_BYTES: u64 = 128;
 /// The most values that one flush removes from the store, so that writes do not wait behind a FLUSHALL.
 const REMOVALS_PER_FLUSH_MAX: usize = 2048;
 /// The size of the dummy value that tests an unwritable store. A nearly full disk may accept a smaller write, and still refuse a batch of values.
@@ -207,12 +209,18 @@ impl SpillArea {
     #[inline]
     pub(crate) fn accepts(&self, entry: &Entry) -> bool {
         entry.spilled().is_none()
-            && (self.value_bytes_min..=SPILLED_VALUE_BYTES_MAX).contains(&entry.value_bytes())
+            && (self.value_bytes_min..=SPILLED_VALUE_BYTES_MAX)
+                .contains(&(entry.value_bytes() + entry.saved_bytes()))
+            && (!entry.is_compressed() || entry.value_bytes() > STUB_BYTES)
             && !entry.value().has_field_deadlines()
     }
 
     /// Replaces an entry that the area [accepts](Self::accepts) with a stub, and moves its value to the write buffer.
     pub(crate) fn spill(self: &Arc<Self>, entry: &mut Entry) {
+        if entry.is_compressed() {
+            // A stub may outlive the policy that has allowed the compression.
+            *entry = entry.plain().into_owned();
+        }
         let bytes = entry.value_bytes();
         let value = SpilledValue(Arc::new(SpilledValueState {
             area: Arc::clone(self),

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
-use crate::entry::Entry;
+use crate::entry::{Entry, EvictableKeys};
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
 use crate::log::Effect;
@@ -46,6 +46,17 @@ pub struct EvictionRule {
     pub skips_spilled: bool,
     /// Which entries are evicted first.
     pub first: EvictionOrder,
+}
+
+impl EvictableKeys {
+    /// Returns the keys that a rule allows to evict. Without a rule, nothing is evicted.
+    pub fn of(rule: Option<EvictionRule>) -> Self {
+        match rule {
+            None => Self::None,
+            Some(rule) if rule.volatile_only => Self::Volatile,
+            Some(_) => Self::All,
+        }
+    }
 }
 
 /// Which of some entries is evicted first.
@@ -337,9 +348,9 @@ impl Evictor {
         }
         self.slots_without_candidate = 0;
         let access = entry.access();
-        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
-        let bytes = entry.content_bytes();
-        let score = heat.score(access, bytes, now);
+        // A compressed entry ranks like a plain one. Otherwise new values would be evicted before they are compressed.
+        let content_bytes = entry.content_bytes();
+        let score = heat.score(access, content_bytes, now);
         let noise = noise(entry, self.salt);
         let rank = match (rule.first, deadline) {
             (EvictionOrder::Coldest, _) => rank_of_coldness(score),
@@ -347,12 +358,15 @@ impl Evictor {
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
+        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
+        let bytes = content_bytes - entry.saved_bytes();
         self.threshold.count(rank, bytes);
         round.evicted.candidate_bytes += bytes;
-        self.heat_tuner.seen(heat, access, bytes, score);
+        self.heat_tuner.seen(heat, access, content_bytes, score);
         let evicts = self.threshold.evicts(rank, noise >> 32);
         if evicts {
-            round.evicted.bytes += bytes;
+            // The write buffer holds plain values.
+            round.evicted.bytes += if self.spills.is_some() { content_bytes } else { bytes };
             self.heat_tuner.evicted(access.idle_seconds(now), score);
         }
         evicts
@@ -360,7 +374,9 @@ impl Evictor {
 
     /// Adjusts the threshold to the entries counted so far.
     fn adjust(&mut self, goal: EvictionGoal) {
-        self.threshold.adjust(goal.samples);
+        // On average 1 / (n + 1) of all entries are colder than the coldest of n random ones. Evicting twice that share
+        // gives the same average coldness.
+        self.threshold.adjust(2, u64::from(goal.samples.max(1)) + 1);
         if !std::mem::take(&mut self.has_evicted) && self.spills.is_some() {
             // A new half-life has lowered all ranks. Until the old counts have faded, the spiller would walk over all stubs in vain.
             self.threshold.forget();
@@ -415,7 +431,7 @@ impl EvictionRound {
 
 /// Returns a pseudo-random number that is equal for all entries of one memory region.
 #[inline]
-fn noise(entry: &Entry, salt: u64) -> u64 {
+pub(super) fn noise(entry: &Entry, salt: u64) -> u64 {
     let region = entry.address().addr() as u64 >> LG_REGION_BYTES;
     let mixed = (region ^ salt.rotate_right(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 16
@@ -428,11 +444,19 @@ fn rank_of_deadline(deadline: UnixMillis, now: UnixMillis) -> usize {
 
 /// Returns the eviction rank for a coldness. The upper half of the ranks is logarithmic, so that idle times of minutes and
 /// days differ even before the half-life has been learned.
-fn rank_of_coldness(coldness: i64) -> usize {
+pub(super) fn rank_of_coldness(coldness: i64) -> usize {
     let rank = (coldness + COLDNESS_MIN).max(0) as usize;
     rank.checked_sub(RANKS / 2)
         .map_or(rank, |rest| RANKS / 2 + logarithm(rest as u64))
         .min(RANK_MAX)
+}
+
+/// Returns the lowest coldness that has this rank, which must be below [`RANKS`].
+pub(super) fn coldness_of_rank(rank: usize) -> i64 {
+    let linear = rank
+        .checked_sub(RANKS / 2)
+        .map_or(rank, |rest| RANKS / 2 + ((16 + rest % 16) << (rest / 16)) - 16);
+    linear as i64 - COLDNESS_MIN
 }
 
 /// Returns about `16 * log2(1 + number / 16)`.
@@ -451,6 +475,7 @@ mod tests {
     fn very_cold_entries_have_different_ranks() {
         let ranks = [-255, 0, 256, 257, 258, 2_000, 3_000, 1 << 20, 1 << 29].map(rank_of_coldness);
         assert!(ranks.is_sorted_by(|one, other| one < other), "{ranks:?}");
+        assert!((0..RANKS).all(|rank| rank_of_coldness(coldness_of_rank(rank)) == rank));
     }
 
     #[test]

@@ -53,12 +53,9 @@ impl EvictionThreshold {
         self.entries >= ENTRIES_PER_ADJUSTMENT
     }
 
-    /// Sets the threshold so that evicted entries are on average as cold as the coldest of `samples` random entries.
-    pub(crate) fn adjust(&mut self, samples: u32) {
-        // On average 1 / (n + 1) of all entries are colder than the coldest of n random ones. Evicting twice that share
-        // gives the same average coldness.
-        let share = u64::from(samples.max(1)) + 1;
-        let wanted = self.bytes.iter().sum::<u64>() * 2 / share;
+    /// Sets the threshold so that this fraction of the bytes lies above it.
+    pub(crate) fn adjust(&mut self, numerator: u64, denominator: u64) {
+        let wanted = self.bytes.iter().sum::<u64>() * numerator / denominator;
         let mut above = 0;
         for (rank, bytes) in self.bytes.iter().enumerate().rev() {
             if *bytes > 0 && above + bytes >= wanted {
@@ -71,6 +68,11 @@ impl EvictionThreshold {
             *bytes -= bytes.div_ceil(FADING);
         }
         self.entries = 0;
+    }
+
+    /// Returns the rank of the threshold.
+    pub(crate) fn rank(&self) -> usize {
+        self.rank
     }
 
     /// Makes all entries at the threshold evictable, not only a part of them.
@@ -103,10 +105,10 @@ mod tests {
         evicted.map(|(_, bytes)| bytes).sum()
     }
 
-    fn learned(entries: &[(usize, u64)], samples: u32) -> EvictionThreshold {
+    fn learned(entries: &[(usize, u64)], samples: u64) -> EvictionThreshold {
         let mut threshold = EvictionThreshold::default();
         entries.iter().for_each(|&(rank, bytes)| threshold.count(rank, bytes));
-        threshold.adjust(samples);
+        threshold.adjust(2, samples + 1);
         threshold
     }
 
@@ -133,16 +135,16 @@ mod tests {
     #[test]
     fn nothing_goes_before_anything_was_seen() {
         let mut threshold = EvictionThreshold::default();
-        threshold.adjust(16);
+        threshold.adjust(2, 17);
         assert!(!threshold.evicts(RANKS - 1, 0));
         threshold.count(3, 40);
-        threshold.adjust(1);
+        threshold.adjust(1, 1);
         assert!(threshold.evicts(3, 0));
         threshold.clear();
         assert!(!threshold.evicts(3, 0));
         threshold.count(3, 40);
         threshold.count(2, 1_000_000);
-        threshold.adjust(16);
+        threshold.adjust(2, 17);
         assert!(threshold.evicts(2, 0) && !threshold.evicts(2, ALL - 1));
         threshold.include_all_at_rank();
         assert!(threshold.evicts(2, ALL - 1));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_ring::Slot;
 
-use crate::entry::SpilledValue;
+use crate::entry::{STUB_BYTES, SpilledValue};
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::Entries;
@@ -16,8 +16,6 @@ use crate::table::scan_position::SCAN_POSITIONS;
 
 /// What a key takes in its table on average, in bytes.
 const TABLE_BYTES_PER_KEY: u64 = 16;
-/// What the stub of a spilled value takes besides its key, in bytes.
-const STUB_BYTES: u64 = 128;
 /// The number of blocks that one step of a measurement visits. A block has about a dozen entries.
 const BLOCKS_PER_STEP: usize = 64;
 
@@ -34,6 +32,8 @@ pub struct KeySize {
     pub unspillable_bytes: u64,
     /// The memory that spilling the value now would free.
     pub spillable_bytes: u64,
+    /// How many more bytes the key takes in the other mode, because its value cannot stay compressed there.
+    pub growth_bytes: u64,
 }
 
 impl Entries<'_> {
@@ -56,9 +56,19 @@ impl Entries<'_> {
                     let stub = entry.key().len() as u64 + STUB_BYTES + TABLE_BYTES_PER_KEY;
                     let unspillable_bytes = if self.may_spill(entry) { stub } else { in_memory };
                     let spillable_bytes = in_memory.saturating_sub(unspillable_bytes);
+                    let compression = &self.shared.compression;
+                    let stays_compressed = compression.is_enabled()
+                        && compression
+                            .is_evictable(db.in_other_mode(), entry.expires_at().is_some());
+                    let growth_bytes = if stays_compressed { 0 } else { entry.saved_bytes() };
                     visit(
                         entry.key(),
-                        KeySize { bytes: in_memory + spilled, unspillable_bytes, spillable_bytes },
+                        KeySize {
+                            bytes: in_memory + spilled,
+                            unspillable_bytes,
+                            spillable_bytes,
+                            growth_bytes,
+                        },
                     );
                 }
             });
@@ -79,12 +89,11 @@ impl Entries<'_> {
 
     /// Returns whether these effects belong to the copy whose memory is counted. A copy shares no change record with other writes.
     pub(super) fn is_copy(&self, effects: &[u8]) -> bool {
-        let target = self.shared.copy_target.load(Relaxed);
-        target != 0
+        self.shared.copy_target.load(Relaxed) != 0
             && Effect::decode(effects)
                 .next()
                 .and_then(|it| it.ok()?.identity())
-                .is_some_and(|(db, _)| target >> db.code() & 1 == 1)
+                .is_some_and(|(db, _)| self.shared.is_copy_target(db))
     }
 }
 

@@ -195,6 +195,9 @@ impl Entries<'_> {
                         return Err(DumpAborted);
                     }
                 }
+                if held.entry.is_compressed() {
+                    held.entry = held.entry.plain().into_owned();
+                }
                 dump.sent = write_piece(&held.entry, dump.sent, out);
                 if let Some(held) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
                     dump.memory.release(&held);
@@ -247,12 +250,17 @@ impl Entries<'_> {
             {
                 return;
             }
-            if entry.allocated_bytes() > SMALL_ENTRY_BYTES_MAX || entry.spilled().is_some() {
-                // The clone copies the key, and shares a large value until the key is written.
-                fits = fits
-                    && dump.hold(entry, true, SMALL_ENTRY_BYTES_MAX + entry.key().len() as u64);
+            if entry.content_bytes() > SMALL_ENTRY_BYTES_MAX || entry.spilled().is_some() {
+                // The clone copies the key or a compressed entry. It shares a large value until the key is written.
+                let copied = if entry.is_compressed() {
+                    entry.allocated_bytes()
+                } else {
+                    entry.key().len() as u64
+                };
+                fits = fits && dump.hold(entry, true, SMALL_ENTRY_BYTES_MAX + copied);
                 return;
             }
+            let entry = &*entry.plain();
             let mut sent = write_piece(entry, None, out);
             while sent.is_some() {
                 sent = write_piece(entry, sent, out);

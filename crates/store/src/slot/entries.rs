@@ -10,6 +10,7 @@ use crate::log::Effect;
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::key_hash::KeyHasher;
 use crate::primitives::{ColdBox, Db, UnixMillis};
+use crate::slot::compression::read_compressed;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{ExportStage, SlotMetadata};
 use crate::slot::replicate::OpenRecord;
@@ -36,13 +37,15 @@ pub struct Entries<'b> {
     pub(crate) output: &'b mut WriteOutput,
 }
 
-/// What the writes under one lock leave for the time of the unlock.
+/// What the operations under one lock leave for the time of the unlock.
 #[derive(Default)]
 pub(crate) struct WriteOutput {
     /// Large entries that were removed, to be freed after the unlock.
     pub(crate) garbage: ColdBox<Garbage>,
     /// The changes of a replicated slot, to be sealed before the unlock.
     pub(crate) record: ColdBox<OpenRecord>,
+    /// The plain copy of the compressed entry that was read last.
+    pub(crate) plain_copy: Option<Entry>,
 }
 
 impl Entries<'_> {
@@ -65,8 +68,19 @@ impl Entries<'_> {
         self.slot
     }
 
-    /// Returns the entry of `key` and updates its access time.
+    /// Returns the entry of `key` and updates its access time. A compressed value is decompressed.
     pub fn get(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
+        let index = self.live(now, db, key)?;
+        let entry = self.tables.get_mut(index)?;
+        if entry.is_compressed() {
+            return Some(read_compressed(entry, self.metadata, self.shared, self.output, now));
+        }
+        entry.touch(now, self.shared.heat(db.kind()));
+        Some(EntryRef(entry))
+    }
+
+    /// Returns the entry of `key` as it is stored, and updates its access time.
+    pub fn touch(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
         let index = self.live(now, db, key)?;
         let entry = self.tables.get_mut(index)?;
         entry.touch(now, self.shared.heat(db.kind()));
@@ -85,7 +99,7 @@ impl Entries<'_> {
         }
     }
 
-    /// Returns the entry of `key` without updating its access time.
+    /// Returns the entry of `key` as it is stored, without updating its access time.
     pub fn peek(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
         let index = self.live(now, db, key)?;
         self.tables.get(index).map(EntryRef)
@@ -130,7 +144,9 @@ impl Entries<'_> {
     /// deadline.
     pub fn append(&mut self, now: UnixMillis, db: Db, key: &[u8], suffix: &[u8]) -> usize {
         // An expired value must be removed, and logged as deleted, before the suffix is appended.
-        self.live(now, db, key);
+        if let Some(index) = self.live(now, db, key) {
+            self.decompress(index);
+        }
         self.record(Effect::Append { db, key, suffix });
         self.extend(now, db, key, suffix)
     }
@@ -146,6 +162,7 @@ impl Entries<'_> {
         part: &[u8],
     ) -> bool {
         let Some(index) = self.live(now, db, key) else { return false };
+        self.decompress(index);
         if !self.contains_range(index, offset, part) {
             return false;
         }
@@ -217,9 +234,9 @@ impl Entries<'_> {
         self.metadata.entry_bytes
     }
 
-    /// Returns the number of keys that have expired in this slot since the process started.
+    /// Returns the number of keys that have expired in this slot since the process started, modulo 2^32.
     pub fn expired_total(&self) -> u64 {
-        self.metadata.expired_total
+        self.metadata.expired_total.into()
     }
 
     /// Returns the sequence number of the latest write. It continues when the slot migrates to another node.
@@ -363,6 +380,12 @@ impl Entries<'_> {
         let Some(entry) = self.tables.get_mut(index) else { return };
         self.metadata.subtract(entry);
         entry.set_expiry(expires_at);
+        if entry.is_compressed()
+            && expires_at.is_none()
+            && !self.shared.compression.is_evictable(entry.db(), false)
+        {
+            *entry = entry.plain().into_owned();
+        }
         self.metadata.add(entry);
         if let Some(deadline) = expires_at {
             let bytes = entry.allocated_bytes();

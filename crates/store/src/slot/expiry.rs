@@ -152,7 +152,7 @@ impl Entries<'_> {
         self.metadata.set_scan((!is_complete).then_some(scan));
         ExpiryProgress {
             buckets,
-            keys: (self.metadata.expired_total - expired_before) as usize,
+            keys: self.metadata.expired_total.wrapping_sub(expired_before) as usize,
             bytes: bytes_before.saturating_sub(self.metadata.entry_bytes),
             is_complete,
         }

@@ -7,8 +7,8 @@
 //! - nothing behind the cursor.
 //!
 //! A write adds an effect to the log only if it changes something that was already sent. Values of any size are sent in
-//! segments, and the export never starts over when a table or a value grows. A spilled value is sent whole: the caller reads it after the
-//! unlock, and appends it to the chunk in which the cursor has passed its stub.
+//! segments, and the export never starts over when a table or a value grows. A compressed value is sent plain and whole.
+//! So is a spilled value: the caller reads it after the unlock, and appends it to the chunk in which the cursor has passed its stub.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -71,11 +71,6 @@ impl ExportState {
     pub(crate) fn clear(&mut self, budget: &SlotLogBudget) {
         self.log.clear(budget);
         self.partials.clear(budget);
-    }
-
-    /// Returns whether the string of this entry is being sent in segments.
-    pub(super) fn is_sending_string(&self, entry: &Entry) -> bool {
-        self.partials.sent_of_string(entry.db(), entry.key()).is_some()
     }
 }
 
@@ -146,16 +141,16 @@ impl Entries<'_> {
     }
 
     /// Appends the effects that create all entries, at once. Needs no export, and takes time in proportion to
-    /// [`entry_bytes`](Self::entry_bytes). Entries with spilled values are added to `spilled` instead.
+    /// [`content_bytes`](Self::content_bytes). Entries with spilled values are added to `spilled` instead.
     pub fn export_all(&self, out: &mut Vec<u8>, spilled: &mut SpilledEntries) {
         for entry in self.tables.iter() {
             if entry.spilled().is_some() { spilled.push(entry) } else { write_entry(entry, out) }
         }
     }
 
-    /// Returns the memory that the entries would take without their tables if no value were spilled, in bytes.
+    /// Returns the memory that the entries would take without their tables if no value were spilled or compressed, in bytes.
     pub fn content_bytes(&self) -> u64 {
-        self.metadata.entry_bytes + self.spilled_bytes()
+        self.metadata.entry_bytes + self.spilled_bytes() + self.saved_bytes()
     }
 
     /// Marks the export as complete: the target has everything. Nothing may change until [`stop_export`](Self::stop_export);
@@ -183,6 +178,13 @@ impl Entries<'_> {
         }
         self.metadata.set_export(earlier);
         self.shared.backlogs.add(self.log_bytes());
+    }
+
+    /// Returns whether an export is sending the string of this entry in segments. The string must stay plain and in memory meanwhile.
+    pub(super) fn is_sending_string(&self, entry: &Entry) -> bool {
+        self.metadata
+            .export()
+            .is_some_and(|it| it.partials.sent_of_string(entry.db(), entry.key()).is_some())
     }
 
     /// Returns whether an export is under way or complete.
@@ -297,7 +299,7 @@ impl Entries<'_> {
         if export.cursor == 0
             && export.only.is_none_or(|db| self.len(db) == self.total_len())
             && self.spilled_bytes() == 0
-            && self.metadata.entry_bytes <= chunk.room_bytes() as u64
+            && self.content_bytes() <= chunk.room_bytes() as u64
         {
             let start = chunk.out.len();
             let room_bytes = chunk.room_bytes();
@@ -561,6 +563,9 @@ pub(super) fn write_entry(entry: &Entry, out: &mut Vec<u8>) {
     let expires_at = entry.expires_at();
     match entry.value() {
         Value::String(value) => Effect::Put { db, key, value, expires_at }.encode(out),
+        Value::Compressed(value) => {
+            Effect::Put { db, key, value: &value.decompress(), expires_at }.encode(out)
+        }
         value => {
             let Some(members) = value.collection() else { return };
             write_members(&members, db, key, expires_at, out);

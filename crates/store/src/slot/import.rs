@@ -58,9 +58,9 @@ impl Entries<'_> {
             if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
                 return Err(CorruptEffects { offset });
             }
-            if self.spilled_bytes() > 0
-                && let Some((db, key)) =
-                    effect.input().filter(|(db, key)| db.slot_of(key) == self.slot)
+            if let Some((db, key)) = effect.input()
+                && (self.spilled_bytes() > 0 || self.shared.compression.values() > 0)
+                && db.slot_of(key) == self.slot
             {
                 self.load(db, key).map_err(|_| CorruptEffects { offset })?;
             }

@@ -26,15 +26,20 @@ pub(crate) struct SlotMetadata {
     pub(crate) entry_bytes: u64,
     /// The counts of database 0, which is usually the only one.
     first: KeyCounts,
-    /// Number of keys that have expired since the process started.
-    pub(crate) expired_total: u64,
+    /// Number of keys that have expired since the process started. It wraps around.
+    pub(crate) expired_total: u32,
+    /// What the compressed values save, in units of [`SAVED_UNIT_BYTES`]. The cache lines have no room for an exact figure.
+    saved_units: u32,
     /// What has changed since the [counts were published](crate::slot::key_counters): one bit for each sharded database, and the
     /// bits [`EXPIRED`] and [`COMPANION`].
     unpublished: u32,
-    /// The lower bits of `expired_total` when the counts were published.
+    /// The value of `expired_total` when the counts were published.
     published_expired: u32,
     cold: Option<Box<ColdMetadata>>,
 }
+
+/// The saving of each compressed value is rounded to a multiple of this.
+const SAVED_UNIT_BYTES: u64 = 128;
 
 /// The counts of all sharded databases have changed.
 const SHARDED: u32 = (1 << DATABASES) - 1;
@@ -143,7 +148,7 @@ impl SlotMetadata {
 
     /// Counts a key that has expired.
     pub(crate) fn count_expired(&mut self) {
-        self.expired_total += 1;
+        self.expired_total = self.expired_total.wrapping_add(1);
         self.unpublished |= EXPIRED;
     }
 
@@ -162,7 +167,7 @@ impl SlotMetadata {
     #[inline]
     pub(crate) fn take_unpublished(&mut self) -> UnpublishedChanges {
         let bits = std::mem::take(&mut self.unpublished);
-        let published = std::mem::replace(&mut self.published_expired, self.expired_total as u32);
+        let published = std::mem::replace(&mut self.published_expired, self.expired_total);
         UnpublishedChanges {
             databases: bits & SHARDED,
             expired: self.published_expired.wrapping_sub(published),
@@ -175,6 +180,8 @@ impl SlotMetadata {
         self.add_bytes(entry.db(), entry.allocated_bytes());
         if entry.spilled().is_some() {
             self.count_stub(entry, 1);
+        } else if entry.is_compressed() {
+            self.saved_units = self.saved_units.wrapping_add(saved_units(entry));
         }
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
@@ -187,6 +194,8 @@ impl SlotMetadata {
         self.subtract_bytes(entry.db(), entry.allocated_bytes());
         if entry.spilled().is_some() {
             self.count_stub(entry, -1);
+        } else if entry.is_compressed() {
+            self.saved_units = self.saved_units.wrapping_sub(saved_units(entry));
         }
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
@@ -224,6 +233,11 @@ impl SlotMetadata {
         self.cold.as_ref().map_or(0, |cold| cold.spilled.bytes)
     }
 
+    /// Returns roughly how many more bytes the entries would take if no value were compressed.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        u64::from(self.saved_units) * SAVED_UNIT_BYTES
+    }
+
     /// Counts bytes by which the entries of `db` have grown.
     #[inline]
     pub(crate) fn add_bytes(&mut self, db: Db, bytes: u64) {
@@ -257,6 +271,7 @@ impl SlotMetadata {
     pub(crate) fn clear(&mut self) {
         self.unpublished |= SHARDED;
         self.entry_bytes = 0;
+        self.saved_units = 0;
         self.first = KeyCounts::default();
         if let Some(cold) = &mut self.cold {
             cold.scan = None;
@@ -417,6 +432,7 @@ impl SlotMetadata {
     pub(crate) fn copy_counts(&mut self, other: &SlotMetadata) {
         self.unpublished |= SHARDED;
         (self.entry_bytes, self.first) = (other.entry_bytes, other.first);
+        self.saved_units = other.saved_units;
         let cold = self.cold.get_or_insert_default();
         let other = other.cold.as_deref();
         cold.others = other.map(|other| other.others).unwrap_or_default();
@@ -520,4 +536,8 @@ impl SlotMetadata {
             Some(other) => &mut self.cold.get_or_insert_default().others[other],
         }
     }
+}
+
+fn saved_units(entry: &Entry) -> u32 {
+    ((entry.saved_bytes() + SAVED_UNIT_BYTES / 2) / SAVED_UNIT_BYTES) as u32
 }

@@ -49,7 +49,7 @@ impl PartialValue {
             Value::String(value) => {
                 (value.len() > SEGMENT_BYTES_MAX).then_some(PartialValue::String { sent: 0 })
             }
-            Value::Packed(..) | Value::Spilled(_) => None,
+            Value::Packed(..) | Value::Spilled(_) | Value::Compressed(_) => None,
             Value::Large(members) => (members.heap_bytes() > SEGMENT_BYTES_MAX as u64)
                 .then(|| PartialCollection::new(members.clone(), entry.expires_at()))
                 .map(|partial| PartialCollection { access: Some(entry.access()), ..partial })

@@ -1,11 +1,11 @@
 //! State that all slots of a keyspace share: used memory, the backlogs of exports and the eviction rule.
 
-use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed,
 };
+use std::sync::{Arc, Mutex};
 
-use crate::entry::SpillArea;
+use crate::entry::{CompressionState, Encoder, SpillArea};
 use crate::log::ChangeSink;
 use crate::log::backlog::SlotLogBudget;
 use crate::primitives::eviction_scorer::EvictionScorer;
@@ -27,6 +27,9 @@ pub(crate) struct SharedState {
     pub(crate) sink: Option<Arc<dyn ChangeSink>>,
     /// Where cold values go, if anywhere.
     pub(crate) spill_area: Option<Arc<SpillArea>>,
+    pub(crate) compression: Arc<CompressionState>,
+    /// The encoder of [`compress_all`](crate::Entries::compress_all), once that has run.
+    pub(crate) test_encoder: Mutex<Option<Encoder>>,
     /// The eviction rule of each kind of databases.
     pub(crate) heats: [EvictionScorer; 2],
     pub(crate) used: MemoryCounter,
@@ -57,6 +60,11 @@ impl SharedState {
     #[inline]
     pub(crate) fn is_hidden(&self, db: Db) -> bool {
         self.hidden_databases.load(Relaxed) >> db.code() & 1 == 1
+    }
+
+    /// Returns whether a database receives a [copy](crate::Keyspace::count_copy_into) whose memory is counted.
+    pub(crate) fn is_copy_target(&self, db: Db) -> bool {
+        self.copy_target.load(Relaxed) >> db.code() & 1 == 1
     }
 
     /// Returns the eviction rule of one kind of databases.

@@ -1,6 +1,6 @@
 //! Copies of a few entries of one slot, which can be read while the slot is unlocked.
 
-use crate::entry::{Entry, EntryRef};
+use crate::entry::EntryRef;
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::{OwnedEntries, SlotGuard};
 
@@ -16,9 +16,9 @@ impl<'k, S> SlotGuard<'k, S> {
         let mut snapshot = OwnedEntries::empty(self);
         let mut entries = self.entries();
         for key in keys {
-            if let Some(EntryRef(entry)) = entries.get(now, db, key) {
+            if let Some(EntryRef(entry)) = entries.touch(now, db, key) {
                 let mut copies = snapshot.entries();
-                copies.set(copies.locate(db, key), Entry::with_value_of(entry.header(), entry));
+                copies.set(copies.locate(db, key), entry.clone());
             }
         }
         snapshot

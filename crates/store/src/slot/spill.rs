@@ -4,6 +4,7 @@ use crate::entry::{Entry, EntryRef, SpilledValue, UnreadableValue, ValuePin};
 use crate::log::Effect;
 use crate::primitives::{Db, DbKind, UnixMillis};
 use crate::slot::Entries;
+use crate::slot::compression::read_compressed;
 use crate::slot::export::write_entry;
 use crate::slot::undo::WriteKind;
 use crate::table::tables::index_of;
@@ -94,13 +95,14 @@ impl Entries<'_> {
         self.tables.get(self.find(db, key)?)?.spilled()
     }
 
-    /// Brings the value of `key` back into memory if it is spilled, without counting as an access. Waits for the disk unless the
-    /// value is [pinned](SpilledValue::pin). A rollback restores the stub.
+    /// Makes the value of `key` plain if it is spilled or compressed, without counting as an access. Waits for the disk unless a
+    /// spilled value is [pinned](SpilledValue::pin). A rollback restores the stub.
     ///
     /// # Errors
     /// When the value cannot be read. The stub stays.
     pub fn load(&mut self, db: Db, key: &[u8]) -> Result<(), UnreadableValue> {
         let location = self.locate(db, key);
+        location.bucket.inspect(|index| self.decompress(*index));
         let Some(stub) = location.bucket.and_then(|index| self.tables.get(index)) else {
             return Ok(());
         };
@@ -126,6 +128,9 @@ impl Entries<'_> {
     pub fn get_or_stub(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
         let index = self.live(now, db, key)?;
         let entry = self.tables.get_mut(index)?;
+        if entry.is_compressed() {
+            return Some(read_compressed(entry, self.metadata, self.shared, self.output, now));
+        }
         if entry.spilled().is_none() {
             entry.touch(now, self.shared.heat(db.kind()));
         }
@@ -176,11 +181,11 @@ impl Entries<'_> {
         }
     }
 
-    /// Returns whether the value of an entry can be spilled now. An export reads the segments of a large string from its entry.
+    /// Returns whether the value of an entry can be spilled now.
     #[inline]
     pub(crate) fn may_spill(&self, entry: &Entry) -> bool {
         self.shared.spill_area.as_ref().is_some_and(|area| area.accepts(entry))
-            && self.metadata.export().is_none_or(|export| !export.is_sending_string(entry))
+            && !self.is_sending_string(entry)
     }
 
     /// Moves the value in this bucket, for which [`may_spill`](Self::may_spill) holds, to the write buffer.

@@ -44,7 +44,7 @@ pub(crate) struct UndoLog {
     /// The length of the open change record.
     record_bytes: usize,
     sequence: u64,
-    expired_total: u64,
+    expired_total: u32,
 }
 
 /// The content of a slot just before its first complete flush.

@@ -5,6 +5,7 @@
 mod change_records;
 mod checkout;
 mod chunk_limits;
+mod compression;
 mod effects;
 mod entries;
 mod eviction;

@@ -79,6 +79,9 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     if !status.traffic.hot_keys.is_empty() {
         text += &format!("\n{}", hot_keys(&status.traffic.hot_keys, style));
     }
+    if nodes.iter().any(|node| node.load.compression.is_some()) {
+        text += &format!("\n{}", compression(nodes, style));
+    }
     if nodes.iter().any(|node| node.load.spill.is_some()) {
         text += &format!("\n{}", spill_files(nodes, style));
     }
@@ -206,6 +209,26 @@ fn describe_loss(loss: &NodeLoss) -> String {
         text += &format!("; unsharded databases: {}", number_list(loss.databases.iter().copied()));
     }
     text
+}
+
+/// Returns one row for each node that has compressed values.
+fn compression(nodes: &[NodeRow], style: Style) -> String {
+    let mut table = Table::new(&[
+        ("COMPRESSING NODE", Align::Left),
+        ("VALUES", Align::Right),
+        ("MEMORY SAVED", Align::Right),
+        ("CPU TIME", Align::Right),
+    ]);
+    for node in nodes {
+        let Some(compression) = &node.load.compression else { continue };
+        table.row([
+            node.id.clone(),
+            compression.values.to_string(),
+            size(compression.saved_bytes),
+            format!("{:.1} s", compression.cpu_ms as f64 / 1000.0),
+        ]);
+    }
+    table.render(style)
 }
 
 /// Returns one row for each node that spills values.

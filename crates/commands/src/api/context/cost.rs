@@ -117,7 +117,7 @@ impl Context<'_> {
 
     /// Returns the length of a string in bytes; 0 for any other key.
     pub(crate) fn string_len(&mut self, key: &[u8]) -> usize {
-        self.inspect(key).and_then(|entry| entry.value().as_string().map(<[u8]>::len)).unwrap_or(0)
+        self.inspect(key).and_then(|entry| entry.value().string_len()).unwrap_or(0)
     }
 
     /// Returns the memory of a key and its value in bytes; 0 if there is no such key.
@@ -152,7 +152,7 @@ impl Context<'_> {
 
 fn len(value: Value<'_>) -> usize {
     let len = match value.type_of() {
-        Type::String => value.as_string().map(<[u8]>::len),
+        Type::String => value.string_len(),
         Type::Hash => value.view::<Hash>().map(|hash| hash.len()),
         Type::List => value.view::<List>().map(|list| list.len()),
         Type::Set => value.view::<Set>().map(|set| set.len()),

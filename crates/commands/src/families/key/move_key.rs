@@ -27,6 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(3),
     keys: Keys::At(1),
     flags: Flags::WRITE
+        .and(Flags::MAY_DECOMPRESS)
         .and(Flags::FAST)
         .and(Flags::KEYSPACE)
         .and(Flags::ACCESS)

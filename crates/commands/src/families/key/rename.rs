@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(3),
     keys: Keys::Two(SOURCE, Flags::OVERWRITE.and(Flags::UPDATE)),
-    flags: Flags::WRITE.and(Flags::KEYSPACE),
+    flags: Flags::WRITE.and(Flags::MAY_DECOMPRESS).and(Flags::KEYSPACE),
     run: Run::Keys(run),
     extras: &Extras { events: EventRule::Rename, ..Extras::NONE },
 };

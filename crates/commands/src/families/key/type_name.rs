@@ -24,6 +24,6 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.simple(cx.value(args.at(1)).map_or("none", |value| value.type_of().name()));
+    reply.simple(cx.type_of(args.at(1)).map_or("none", |it| it.name()));
     Ok(())
 }

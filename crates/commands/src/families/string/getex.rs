@@ -29,6 +29,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(2),
     keys: Keys::At(1),
     flags: Flags::WRITE
+        .and(Flags::MAY_DECOMPRESS)
         .and(Flags::FAST)
         .and(Flags::ACCESS)
         .and(Flags::UPDATE)

@@ -13,6 +13,8 @@ use crate::api::prelude::*;
 
 /// With more keys, a reply that is too large is refused before it is built: they may all name one value.
 const UNCHECKED_KEYS_MAX: usize = 1000;
+/// More compressed values than this may take too long for a worker.
+const UNCHECKED_COMPRESSED_KEYS_MAX: usize = 32;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "mget",
@@ -27,7 +29,9 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    if args.len() > UNCHECKED_KEYS_MAX {
+    if args.len() > UNCHECKED_KEYS_MAX
+        || args.len() > UNCHECKED_COMPRESSED_KEYS_MAX && cx.has_compressed_values()
+    {
         let bytes = args.iter().skip(1).map(|key| cx.string_len(key)).sum();
         reply.check_room(bytes)?;
         cx.budget(Cost::Bytes(bytes))?;

@@ -37,7 +37,7 @@ fn info_has_the_sections_of_redis_in_its_order() {
     assert_eq!(
         headings.join(" "),
         "Server Clients Memory Persistence Stats Replication CPU Modules Commandstats Errorstats \
-         Latencystats Stallstats Cluster Annulet Buffers Spill Keyspace"
+         Latencystats Stallstats Cluster Annulet Buffers Compression Spill Keyspace"
     );
     let snapshot = MetricsSnapshot::new(&node(), Mode::Standalone, 7001);
     let text = info(&snapshot, &|heading, is_default| is_default && heading != "Server");

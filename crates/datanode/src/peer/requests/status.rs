@@ -1,4 +1,6 @@
-//! Requests that ask a node how far it has come in replicating writes or in applying settings.
+//! Requests that ask a node how far it has come in replicating writes or in applying settings, and whether it can apply new ones.
+
+use std::collections::BTreeMap;
 
 use annulet_resp::Error;
 use annulet_ring::SlotSet;
@@ -7,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::request::PeerRequest;
 use crate::exec::wait::{ReplicaCount, count_acknowledgements};
 use crate::node::Node;
-use crate::reconfiguration::assignment;
+use crate::reconfiguration::{assignment, settings};
 
 /// Asks the owner of some slots how many replicas have all writes to those slots. WAIT, WAITAOF and MOVE send this request.
 #[derive(Serialize, Deserialize)]
@@ -45,5 +47,21 @@ impl PeerRequest for AppliedVersion {
 
     async fn handle(self, node: &Node, _: impl FnMut(u64)) -> Result<u64, Error> {
         Ok(assignment::applied_version(node, self.includes_pause))
+    }
+}
+
+/// Asks a node whether it has the memory for new settings. It answers with the error for CONFIG SET if it has not.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct CheckSettings {
+    /// The new values, by the names of their settings.
+    pub(crate) values: BTreeMap<String, String>,
+}
+
+impl PeerRequest for CheckSettings {
+    const NAME: &'static str = "CheckSettings";
+    type Response = ();
+
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
+        settings::check_memory(node, &self.values)
     }
 }

@@ -12,8 +12,8 @@ use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
 use crate::peer::requests::{
-    AcquireLeases, AppliedVersion, ApplyCopy, CountDatabases, CountReplicas, DiskRequest, Gather,
-    PeerRequest, RecallLeases, RenewLeases, Scan, codec,
+    AcquireLeases, AppliedVersion, ApplyCopy, CheckSettings, CountDatabases, CountReplicas,
+    DiskRequest, Gather, PeerRequest, RecallLeases, RenewLeases, Scan, codec,
 };
 
 /// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
@@ -31,6 +31,7 @@ pub(super) fn serve(
         AcquireLeases::NAME => serve_as::<AcquireLeases>,
         AppliedVersion::NAME => serve_as::<AppliedVersion>,
         ApplyCopy::NAME => serve_as::<ApplyCopy>,
+        CheckSettings::NAME => serve_as::<CheckSettings>,
         CountDatabases::NAME => serve_as::<CountDatabases>,
         CountReplicas::NAME => serve_as::<CountReplicas>,
         DiskRequest::NAME => serve_as::<DiskRequest>,

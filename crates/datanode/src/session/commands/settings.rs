@@ -7,13 +7,13 @@ use annulet_cluster::settings::{ACL, CLIENT_PAUSE, FUNCTIONS};
 use annulet_net::clock;
 use annulet_resp::Error;
 
-use crate::peer::requests::AppliedVersion;
+use crate::peer::requests::{AppliedVersion, AskError, CheckSettings};
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 use crate::session::connection::state::ConnectionState;
 
 /// The interval at which this node asks another node whether it has applied a change of the cluster's settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long another node may take to report whether it has applied a change of the cluster's settings, in milliseconds.
+/// How long another node may take to check a change, or to report whether it has applied a change of the cluster's settings, in milliseconds.
 const ROUND_MS: u64 = 500;
 
 /// Asks the cluster's coordinator (the NameNode) to store a change of settings. For ACL users, functions, CLIENT PAUSE and the fsync
@@ -25,11 +25,30 @@ pub(crate) async fn change(
     let needs_confirmation =
         ["fsync", ACL, FUNCTIONS, CLIENT_PAUSE].iter().any(|name| change.sets(name));
     let is_pause = change.sets(CLIENT_PAUSE);
+    check_members(shared, &change).await?;
     let outcome = change_cluster(&shared.node, change).await?;
     if needs_confirmation && outcome == ChangeOutcome::Applied {
         await_members(shared, is_pause).await?;
     }
     Ok(outcome)
+}
+
+/// Asks the other nodes whether they have the memory for a change. A node that does not answer cannot prevent the change, and keeps its
+/// values compressed for as long as they do not fit.
+async fn check_members(shared: &ConnectionState, change: &ConfigChange) -> Result<(), Error> {
+    let request = CheckSettings { values: change.eviction_settings() };
+    if request.values.is_empty() {
+        return Ok(());
+    }
+    let view = shared.node.topology.view();
+    let me = shared.node.topology.me();
+    let others: Vec<_> = view.members_in_service().filter(|member| member.node != me).collect();
+    let responses =
+        shared.peers().ask_members(&others, request, clock::boot_millis() + ROUND_MS).await;
+    responses.into_iter().try_for_each(|response| match response {
+        Err(AskError::Failed(error)) => Err(error),
+        _ => Ok(()),
+    })
 }
 
 /// Waits until every node of the cluster has applied the settings that this node has. If `is_pause` is true, it also waits until the

@@ -14,6 +14,8 @@ pub(crate) struct SlotStats {
     pub(crate) bytes: u64,
     /// `bytes`, and the memory that the spilled values would take.
     pub(crate) content_bytes: u64,
+    /// Roughly how many more bytes the entries would take if no value were compressed.
+    pub(crate) saved_bytes: u64,
     /// The contents of all databases of both kinds, by their codes.
     databases: [KeyCounts; 2 * DATABASES as usize],
 }
@@ -50,8 +52,14 @@ impl SlotStats {
             keys: entries.total_len() as u64,
             bytes: entries.used_bytes(),
             content_bytes: entries.used_bytes() + entries.spilled_bytes(),
+            saved_bytes: entries.saved_bytes(),
             databases,
         }
+    }
+
+    /// Returns the memory that the slot would take if no value were spilled or compressed, in bytes.
+    pub(crate) fn plain_bytes(&self) -> u64 {
+        self.content_bytes + self.saved_bytes
     }
 
     /// Returns the contents of a database in the slot.

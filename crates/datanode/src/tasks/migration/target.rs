@@ -132,7 +132,7 @@ impl Importer<'_> {
                         }
                     }
                     if is_data {
-                        spill::until_room_for_import(&self.node.memory).await;
+                        self.node.memory.until_room_for_import(length).await;
                     }
                     taken_bytes += length;
                     if taken_bytes >= TURN_BYTES_MAX {

@@ -25,16 +25,20 @@ pub(crate) enum PersistenceError {
     #[error("a thread that wrote snapshot files has stopped")]
     WriterStopped,
     #[error(transparent)]
-    Spill(#[from] SpillOverflow),
+    Overflow(#[from] LoadOverflow),
 }
 
-/// The values of the data directory fit neither into memory nor into the spill file.
+/// The node has no room for the values of its data directory.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error(
-    "the data directory does not fit into maxmemory, and its values cannot be spilled: {write_error}; nothing was changed. Check the disk of spill-dir and its free space, or raise maxmemory"
-)]
-pub(crate) struct SpillOverflow {
-    pub(super) write_error: String,
+pub(crate) enum LoadOverflow {
+    #[error(
+        "the data directory does not fit into the {limit_mb} MB of this machine or container; nothing was changed. Give the node more memory. If the values were compressed before, starting it with its former maxmemory-policy and compression helps too"
+    )]
+    Memory { limit_mb: u64 },
+    #[error(
+        "the data directory does not fit into maxmemory, and its values cannot be spilled: {write_error}; nothing was changed. Check the disk of spill-dir and its free space, or raise maxmemory"
+    )]
+    SpillFile { write_error: String },
 }
 
 /// Why one record of the data directory cannot be loaded. The loader adds the name of the file to the text.
@@ -49,5 +53,5 @@ pub(super) enum RecordError {
     #[error(transparent)]
     MalformedTopology(#[from] MalformedMessage),
     #[error(transparent)]
-    Spill(#[from] SpillOverflow),
+    Overflow(#[from] LoadOverflow),
 }

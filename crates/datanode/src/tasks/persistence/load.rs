@@ -1,30 +1,35 @@
-//! Loads the data directory into the keyspace. Values are spilled as they come, but nothing is evicted and nothing expires: only
+//! Loads the data directory into the keyspace. Values are compressed and spilled as they come, but nothing is evicted and nothing expires: only
 //! an owner does that.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulet_cluster::message::Config as Topology;
+use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::{Slot as SlotRole, SlotState};
 use annulet_disk::{LogEnd, NO_TERM, Record, SPILL_FILE_BYTES_MIN};
-use annulet_net::{clock, task};
+use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{UnixMillis, ValueStore};
 
-use super::error::{PersistenceError, RecordError, SpillOverflow};
+use super::error::{LoadOverflow, PersistenceError, RecordError};
 use crate::durability::persistence::Persistence;
-use crate::memory::spill;
+use crate::memory::{compression, spill};
 use crate::node::Node;
-use crate::reconfiguration::assignment;
+use crate::reconfiguration::{assignment, settings};
+use crate::state::memory_levels as levels;
 
 /// How often the progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The memory of the process is measured whenever the keys have grown by this many bytes.
+const MEMORY_CHECK_BYTES: u64 = 1024 * 1024;
 
 /// Loads the data directory, if there is one. A node that [is loading](crate::state::lifecycle::Lifecycle::is_loading) must have joined the directory's cluster.
 ///
 /// # Errors
-/// When a file cannot be read or is damaged, or the disk of the spill file does not take the values.
+/// When a file cannot be read or is damaged, or the values fit neither into memory nor into the spill file.
 pub(crate) async fn load(node: &Arc<Node>) -> Result<(), PersistenceError> {
     let Some(persistence) = &node.durability.persistence else { return Ok(()) };
     let loading_node = Arc::clone(node);
@@ -51,24 +56,31 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     let log = &persistence.log;
     let started_ms = clock::boot_millis();
     let now = UnixMillis(clock::unix_millis());
-    if node.memory.spill.is_some() {
-        node.memory.set_limit(&node.settings.current.lock());
-    }
-    let spill_error = OnceLock::new();
+    let assume_settings = |stored: &Settings| {
+        if node.lifecycle.is_loading() {
+            settings::assume_eviction_settings(node, stored);
+        }
+    };
+    assume_settings(&Settings::default());
+    let overflow = OnceLock::new();
+    let checked_bytes = AtomicU64::new(0);
     let load_record = |record: Record<'_>| {
         if !node.lifecycle.is_loading() {
             return Err(RecordError::NoCluster);
         }
         apply(node, persistence, record, now)?;
-        Ok(check_spill_disk(node).inspect_err(|error| _ = spill_error.set(error.clone()))?)
+        let fits = check_spill_disk(node).and_then(|()| check_memory(node, &checked_bytes));
+        Ok(fits.inspect_err(|error| _ = overflow.set(error.clone()))?)
     };
     let end = persistence.directory.load(&persistence.load_progress, |record| {
         load_record(record).map_err(|error| error.to_string())
     });
-    // The directory would report the error of the spill file as damage of its own.
+    // The directory would report a lack of room as damage of its own.
     let end = end.map_err(|error| {
-        spill_error.into_inner().map_or(PersistenceError::Disk(error), PersistenceError::Spill)
+        overflow.into_inner().map_or(PersistenceError::Disk(error), PersistenceError::Overflow)
     })?;
+    // The NameNode's first configuration changes the node's own settings.
+    assume_settings(&Settings::default());
     log.start_at(end.position);
     if !node.lifecycle.is_loading() {
         return Ok(end);
@@ -103,7 +115,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
 
 /// Returns an error if values pile up in memory because the spill file has failed before it has reached `spill_max`. Going on would
 /// exhaust the memory, and then evict keys that the node is configured to hold.
-fn check_spill_disk(node: &Node) -> Result<(), SpillOverflow> {
+fn check_spill_disk(node: &Node) -> Result<(), LoadOverflow> {
     let Some(spill) = node.memory.spill.as_ref().filter(|_| spill::is_overdrawn(&node.memory))
     else {
         return Ok(());
@@ -114,7 +126,22 @@ fn check_spill_disk(node: &Node) -> Result<(), SpillOverflow> {
     if has_reached_max && !spill.area.is_unwritable() {
         return Ok(());
     }
-    Err(SpillOverflow { write_error: spill.write_error().unwrap_or_default() })
+    Err(LoadOverflow::SpillFile { write_error: spill.write_error().unwrap_or_default() })
+}
+
+/// Returns an error if the keys exceed `maxmemory`, and the system is about to kill the process for them. `checked_bytes` is their memory
+/// at the latest check. Keys beyond `maxmemory` are loaded as long as the machine has room, as in Redis.
+fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverflow> {
+    let used_bytes = node.slots.keyspace().used_bytes();
+    if used_bytes <= node.memory.max().max(checked_bytes.load(Relaxed) + MEMORY_CHECK_BYTES) {
+        return Ok(());
+    }
+    checked_bytes.store(used_bytes, Relaxed);
+    let limit_bytes = process::memory_limit_bytes();
+    match process::anonymous_bytes() > levels::SYSTEM_EXHAUSTED.of(limit_bytes) {
+        true => Err(LoadOverflow::Memory { limit_mb: limit_bytes / 1_000_000 }),
+        false => Ok(()),
+    }
 }
 
 fn apply(
@@ -131,6 +158,7 @@ fn apply(
                 entries.apply(effects, now).map(|_| entries.set_sequence(sequence))
             })
             .map_err(|error| RecordError::CorruptChanges(slot, error))?;
+            compression::make_room_blocking(&node.memory);
             spill::make_room_blocking(&node.memory);
         }
         Record::Reset { slot, keys } => {
@@ -152,6 +180,9 @@ fn apply(
             let mut view = persistence.loaded_view.lock();
             // The log may begin before the snapshot, with a configuration of an earlier NameNode.
             if let Ok(next) = view.apply(&topology) {
+                if next.settings() != view.settings() {
+                    settings::assume_eviction_settings(node, next.settings());
+                }
                 *view = Arc::new(next);
             }
         }

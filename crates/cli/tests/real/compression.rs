@@ -1,0 +1,206 @@
+//! Full nodes that compress their cold strings.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::database_modes::{call, count_keys};
+use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
+use crate::support::{Client, Cluster, Value, wait};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const MAXMEMORY_BYTES: u64 = 16 << 20;
+const SMALL_MEMORY: Variable = ("ANNULET_DATANODE__MAXMEMORY", "16mb");
+/// The plain values take nearly twice the memory.
+const KEYS: usize = 15_000;
+const PIPELINE: usize = 100;
+
+/// Returns a record of about 2,000 bytes that shrinks about fourfold.
+fn value(number: usize) -> String {
+    let mixed = |seed: usize| {
+        (seed as u64 + 1)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .rotate_left(31)
+            .wrapping_mul(0xd6e8_feb8_6659_fd93)
+    };
+    (0..80)
+        .map(|field| format!("\"{:x}\":{},", mixed(field), mixed(80 * number + field) % 10_000))
+        .collect()
+}
+
+fn pipeline(
+    client: &mut Client,
+    numbers: Range<usize>,
+    command: impl Fn(usize) -> String,
+) -> Vec<Value> {
+    let requests: Vec<Vec<String>> =
+        numbers.map(|it| command(it).split(' ').map(str::to_owned).collect()).collect();
+    requests.chunks(PIPELINE).flat_map(|requests| client.pipeline(requests)).collect()
+}
+
+/// Writes the keys with these SET options, and no faster than the nodes compress them.
+#[track_caller]
+fn fill(cluster: &Cluster, options: &str) {
+    let mut client = Client::connect(cluster.ports()[0]);
+    for first in (0..KEYS).step_by(PIPELINE) {
+        let replies = pipeline(&mut client, first..first + PIPELINE, |it| {
+            format!("SET k{it} {}{options}", value(it))
+        });
+        assert!(replies.iter().all(|reply| *reply == Value::ok()), "{replies:?}");
+        wait_until_compressed(cluster);
+    }
+    assert_eq!(count_keys(cluster.ports()[0], 0), KEYS);
+}
+
+#[track_caller]
+fn wait_until_compressed(cluster: &Cluster) {
+    wait::until("compression has made room", WITHIN, || {
+        let has_room = |port| {
+            info(port, "maxmemory") == 0
+                || info(port, "used_memory_dataset") < MAXMEMORY_BYTES / 10 * 9 + (64 << 10)
+        };
+        cluster.ports().into_iter().all(has_room)
+    });
+}
+
+/// Returns the number of keys that exist, and checks their values.
+#[track_caller]
+fn count_checked(port: u16) -> usize {
+    let replies = pipeline(&mut Client::connect(port), 0..KEYS, |it| format!("GET k{it}"));
+    let found = replies.into_iter().enumerate().filter(|(_, reply)| *reply != Value::Null);
+    found.inspect(|(number, reply)| assert_eq!(*reply, Value::bulk(value(*number)))).count()
+}
+
+#[test]
+fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drain() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, DATA_DIRS]);
+    let first = cluster.ports()[0];
+    // A node that restarts has to find this limit in its data directory.
+    assert_eq!(
+        call(&mut Client::connect(first), "CONFIG SET maxmemory 16mb appendfsync always"),
+        Value::ok()
+    );
+    fill(&cluster, "");
+    wait::until("status shows compression", WITHIN, || {
+        text(&cluster.annulet(&["status"])).contains("MEMORY SAVED")
+    });
+    cluster.restart_all();
+    assert_eq!(count_checked(first), KEYS);
+    let third = cluster.add_node();
+    cluster.settle();
+    cluster.take_node(first).kill();
+    assert_eq!(count_checked(third), KEYS);
+    cluster.start_node(first);
+    cluster.wait_until_loaded();
+    assert!(cluster.annulet(&["drain", &address(first)]).status.success());
+    assert_eq!(count_checked(third), KEYS);
+    assert!(info(third, "compression_saved_bytes") > MAXMEMORY_BYTES / 2);
+}
+
+#[test]
+fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary() {
+    let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "0")]);
+    let port = cluster.ports()[0];
+    let client = &mut Client::connect(port);
+    fill(&cluster, "");
+    assert_eq!(info(port, "compression_usec"), 0, "a node with free memory does nothing");
+    assert_eq!(call(client, "CONFIG SET maxmemory 16mb"), Value::ok());
+    assert_eq!(call(client, "SET meanwhile 1"), Value::ok());
+    wait_until_compressed(&cluster);
+    assert_eq!((count_checked(port), info(port, "compression_dictionaries")), (KEYS, 1));
+    assert_eq!(call(client, "FLUSHALL"), Value::ok());
+    wait::until("the dictionary is gone", WITHIN, || info(port, "compression_dictionaries") == 0);
+
+    assert_eq!(call(client, "CONFIG SET compression no"), Value::ok());
+    pipeline(client, 0..KEYS, |it| format!("SET k{it} {}", value(it)));
+    assert!(count_checked(port) < KEYS * 2 / 3 && info(port, "compressed_values") == 0);
+}
+
+#[test]
+fn a_hot_value_becomes_plain_and_reads_evict_nothing() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY]);
+    let port = cluster.ports()[0];
+    fill(&cluster, "");
+    wait::until("hot keys need no decompression", WITHIN, || {
+        let before = info(port, "decompressions");
+        pipeline(&mut Client::connect(port), 0..100, |it| format!("GET k{it}"));
+        info(port, "decompressions") == before
+    });
+    assert_eq!([(); 4].map(|()| count_checked(port)), [KEYS; 4]);
+}
+
+#[test]
+fn a_policy_that_evicts_less_is_refused_until_the_plain_values_fit_on_every_node() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, SMALL_MEMORY]);
+    let [small, large] = cluster.ports()[..] else { unreachable!("two nodes") };
+    fill(&cluster, " EX 100000");
+    let raise = |port| {
+        call(
+            &mut Client::connect(port + crate::support::cluster::CLUSTER),
+            "CONFIG SET maxmemory 64mb",
+        )
+    };
+    assert_eq!(raise(large), Value::ok());
+    let client = &mut Client::connect(large);
+    let Value::Error(refusal) = call(client, "CONFIG SET maxmemory-policy noeviction") else {
+        panic!("it was accepted")
+    };
+    assert!(
+        refusal.contains(&format!("MB on {}, which has room for 16 MB", address(small))),
+        "{refusal}"
+    );
+    assert_eq!(call(client, "CONFIG SET maxmemory-policy volatile-lru"), Value::ok());
+    assert_eq!(call(client, "CONFIG SET maxmemory-policy noeviction maxmemory 64mb"), Value::ok());
+    wait::until("all values are plain", WITHIN, || {
+        [small, large].map(|it| info(it, "compressed_values")) == [0; 2]
+    });
+    cluster.take_node(large).kill();
+    assert_eq!(count_checked(small), KEYS);
+}
+
+#[test]
+fn persist_evicts_other_keys_to_make_room_for_the_plain_value() {
+    let cluster = Cluster::start_with(
+        1,
+        &[SMALL_MEMORY, ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru")],
+    );
+    let port = cluster.ports()[0];
+    fill(&cluster, " EX 100000");
+    let replies = pipeline(&mut Client::connect(port), 0..KEYS, |it| format!("PERSIST k{it}"));
+    let persistent = replies.iter().map(Value::integer).sum::<i64>() as usize;
+    assert!(info(port, "used_memory_dataset") < MAXMEMORY_BYTES + MAXMEMORY_BYTES / 50);
+    assert!(persistent > KEYS / 3 && count_checked(port) == persistent, "{persistent}");
+    wait::until("all values are plain", WITHIN, || info(port, "compressed_values") == 0);
+}
+
+#[test]
+fn a_switch_keeps_the_gain_if_the_new_mode_evicts_and_is_refused_otherwise() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY]);
+    let port = cluster.ports()[0];
+    fill(&cluster, "");
+    let refused = cluster.annulet(&["unshard", "0", "--yes"]);
+    assert!(
+        !refused.status.success() && text(&refused).contains("raise its maxmemory"),
+        "{}",
+        text(&refused)
+    );
+    assert_eq!(
+        call(&mut Client::connect(port), "CONFIG SET unsharded-maxmemory-policy allkeys-lru"),
+        Value::ok()
+    );
+    for switch in ["unshard", "shard"] {
+        let output = cluster.annulet(&[switch, "0", "--yes"]);
+        assert!(output.status.success(), "{}", text(&output));
+        wait_until_compressed(&cluster);
+        assert_eq!(count_checked(port), KEYS, "{switch}");
+    }
+}
+
+#[test]
+fn a_node_that_spills_compresses_first_and_then_spills_compressed_values() {
+    let cluster =
+        Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "6mb"), (SPILL_MAX, "1gb")]);
+    let port = cluster.ports()[0];
+    fill(&cluster, "");
+    assert!(info(port, "compression_usec") > 0 && info(port, "spill_values") > 0);
+    assert_eq!(count_checked(port), KEYS);
+}

@@ -1,0 +1,371 @@
+//! Compression of cold strings (decision 0101). A *pass* visits every slot once, in rounds of about a millisecond.
+//!
+//! A pass begins with a survey of some thousand entries. The survey tells which entries are hot, and gives the [samples](dictionaries)
+//! for a dictionary. Then the pass copies cold strings, compresses them while no slot is locked, and stores the frames of those that
+//! have not changed. It also decompresses the values of keys that may no longer be evicted.
+
+mod dictionaries;
+
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_ring::{SLOT_COUNT, Slot};
+
+use self::dictionaries::{Dictionaries, Samples};
+use crate::entry::{Entry, EvictableKeys};
+use crate::keyspace::Keyspace;
+use crate::keyspace::evict::{coldness_of_rank, noise, rank_of_coldness};
+use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
+use crate::primitives::{DbKind, UnixMillis};
+use crate::slot::{Entries, SlotGuard};
+use crate::table::tables::{index_of, parts_of};
+use crate::table::{bucket, prefetch};
+
+/// Shorter strings gain too little.
+const STRING_BYTES_MIN: usize = 128;
+/// The hottest 1/8 of the memory stays plain.
+const HOT_SHARE: u64 = 8;
+/// A read decompresses a value for good only if it is this much hotter than the threshold, so that it is not compressed again at once.
+const PROMOTION_MARGIN: i64 = 4;
+/// Buckets that are examined while a slot is locked.
+const BUCKETS_PER_LOCK: usize = 512;
+/// A slot is unlocked once strings of this many bytes were copied or decompressed. A round ends after as many.
+const STRING_BYTES_PER_STEP: usize = 64 * 1024;
+/// A round ends after this many entries.
+const ENTRIES_PER_ROUND: usize = 4096;
+/// A survey looks at this many entries, or at up to eight times as many while it lacks samples.
+const SURVEYED_ENTRIES: usize = 2048;
+/// The number of entries that [`Keyspace::has_compressible_values`] looks at.
+const PROBED_ENTRIES: usize = 1024;
+/// Of [`STRING_BYTES_MIN`] random bytes, 101 differ on average. Text and serialised objects have far fewer different bytes.
+const RANDOM_DISTINCT_BYTES_MIN: u32 = 88;
+
+/// What a round of compression may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompressionGoal {
+    /// Whether cold strings are compressed.
+    pub compresses: bool,
+    /// The bytes by which the values of unevictable keys may grow when they are decompressed. One value may exceed them.
+    pub room_bytes: u64,
+}
+
+/// The result of a round of compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompressionResult {
+    /// The memory that compression has freed, in bytes.
+    pub saved_bytes: u64,
+    /// Whether an unevictable key may have kept a compressed value, because there was no room or its slot was busy.
+    pub has_skipped: bool,
+    /// Whether the pass has ended. The next round begins another pass.
+    pub has_ended: bool,
+}
+
+/// Compresses the cold strings of a keyspace.
+#[derive(Default)]
+pub struct Compressor {
+    dictionaries: Dictionaries,
+    /// Entries above this threshold are cold.
+    threshold: EvictionThreshold,
+    /// The position of the pass under way.
+    pass: Option<WalkPosition>,
+}
+
+/// A position in a walk over all slots.
+#[derive(Clone, Copy, Default)]
+struct WalkPosition {
+    slot: usize,
+    bucket: usize,
+}
+
+impl WalkPosition {
+    /// Moves on to the next slot that may have entries. Returns it, or `None` at the end of the walk.
+    fn slot<S>(&mut self, keyspace: &Keyspace<S>) -> Option<Slot> {
+        while self.slot < SLOT_COUNT {
+            let slot = Slot::new(self.slot as u16)?;
+            if keyspace.may_hold(slot, false) {
+                Slot::new(slot.get() + 2).inspect(|ahead| keyspace.prefetch_slot(*ahead));
+                return Some(slot);
+            }
+            self.skip_slot();
+        }
+        None
+    }
+
+    fn skip_slot(&mut self) {
+        *self = Self { slot: self.slot + 1, bucket: 0 };
+    }
+
+    /// Calls `visit` with the next entries of the locked slot and their bucket indices, until it breaks, and moves on behind them.
+    fn advance(
+        &mut self,
+        slot: &Entries<'_>,
+        mut visit: impl FnMut(usize, &Entry) -> ControlFlow<()>,
+    ) {
+        let (number, first) = parts_of(self.bucket);
+        let Some(table) = slot.tables.table(number) else { return self.skip_slot() };
+        let rows = table.rows;
+        let mut position = first;
+        prefetch::first_heads(rows, first);
+        while position < first.saturating_add(BUCKETS_PER_LOCK).min(rows.buckets()) {
+            prefetch::head_ahead_of(rows, position);
+            let flow =
+                bucket::get(rows, position).map(|entry| visit(index_of(number, position), entry));
+            position += 1;
+            if flow.is_some_and(|flow| flow.is_break()) {
+                break;
+            }
+        }
+        if position < rows.buckets() {
+            self.bucket = index_of(number, position);
+        } else if number + 1 < slot.tables.count() {
+            self.bucket = index_of(number + 1, 0);
+        } else {
+            self.skip_slot();
+        }
+    }
+}
+
+impl Compressor {
+    /// Runs one round. Skips the slots for which `lock` returns `None`, and calls `pause` often while no slot is locked.
+    ///
+    /// The first round of a pass may train a dictionary, which takes about a tenth of a second.
+    pub fn round<'k, S>(
+        &mut self,
+        keyspace: &'k Keyspace<S>,
+        now: UnixMillis,
+        lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
+        pause: impl Fn(),
+        mut goal: CompressionGoal,
+    ) -> CompressionResult {
+        let lock = |slot| lock(slot).filter(|guard| !guard.is_checked_out());
+        if self.pass.is_none() {
+            self.threshold.clear();
+        }
+        if goal.compresses
+            && (self.threshold.rank() == RANKS || self.dictionaries.encoder().is_none())
+        {
+            self.survey(keyspace, now, lock, &pause);
+        }
+        let mut position = self.pass.take().unwrap_or_default();
+        let mut result = CompressionResult::default();
+        let mut work = RoundWork::default();
+        while work.entries < ENTRIES_PER_ROUND && work.string_bytes < STRING_BYTES_PER_STEP {
+            let Some(slot) = position.slot(keyspace) else {
+                return CompressionResult { has_ended: true, ..result };
+            };
+            let Some(mut guard) = lock(slot) else {
+                result.has_skipped = true;
+                position.skip_slot();
+                continue;
+            };
+            let cold = self.examine(&mut guard.entries(), &mut position, now, &mut goal, &mut work);
+            drop(guard);
+            result.saved_bytes += self.compress(&cold, || lock(slot), &pause);
+            pause();
+            result.has_skipped |= work.has_skipped;
+        }
+        if goal.compresses && self.threshold.is_due() {
+            self.adjust_threshold(keyspace);
+        }
+        self.pass = Some(position);
+        result
+    }
+
+    /// Makes the next round begin a new pass.
+    pub fn restart(&mut self) {
+        self.pass = None;
+    }
+
+    /// Learns which entries are hot, and chooses the dictionary for this pass.
+    fn survey<'k, S>(
+        &mut self,
+        keyspace: &'k Keyspace<S>,
+        now: UnixMillis,
+        lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
+        pause: impl Fn(),
+    ) {
+        let mut position = WalkPosition::default();
+        let mut samples = Samples::default();
+        let mut entries = 0;
+        while entries < if samples.is_full() { SURVEYED_ENTRIES } else { 8 * SURVEYED_ENTRIES }
+            && let Some(slot) = position.slot(keyspace)
+        {
+            let Some(mut guard) = lock(slot) else {
+                position.skip_slot();
+                continue;
+            };
+            let slot = guard.entries();
+            if has_evictable_keys(&slot) {
+                position.advance(&slot, |_, entry| {
+                    entries += 1;
+                    self.count(&slot, entry, now);
+                    candidate(&slot, entry).inspect(|string| samples.add(string));
+                    ControlFlow::Continue(())
+                });
+            } else {
+                position.skip_slot();
+            }
+            drop(guard);
+            pause();
+        }
+        self.adjust_threshold(keyspace);
+        self.dictionaries.choose(
+            &samples,
+            now,
+            keyspace.used_bytes(),
+            &keyspace.shared.compression,
+        );
+    }
+
+    /// Counts an entry for the threshold, and returns its rank.
+    fn count(&mut self, slot: &Entries<'_>, entry: &Entry, now: UnixMillis) -> usize {
+        let rank =
+            rank_of_coldness(slot.shared.heat(DbKind::Sharded).coldness(entry.access(), now));
+        self.threshold.count(rank, entry.allocated_bytes());
+        rank
+    }
+
+    fn adjust_threshold<S>(&mut self, keyspace: &Keyspace<S>) {
+        self.threshold.adjust(HOT_SHARE - 1, HOT_SHARE);
+        let coldness = coldness_of_rank(self.threshold.rank().min(RANKS - 1));
+        keyspace.shared.compression.hot_below.store(coldness - PROMOTION_MARGIN, Relaxed);
+    }
+
+    /// Examines the next entries of a locked slot, and decompresses those that need it. Returns clones of the entries to compress.
+    fn examine(
+        &mut self,
+        slot: &mut Entries<'_>,
+        position: &mut WalkPosition,
+        now: UnixMillis,
+        goal: &mut CompressionGoal,
+        work: &mut RoundWork,
+    ) -> Vec<Entry> {
+        // The slot may have millions of keys that are never evicted.
+        if goal.room_bytes == 0 && !has_evictable_keys(slot) {
+            position.skip_slot();
+            work.has_skipped = true;
+            return Vec::new();
+        }
+        let mut cold = Vec::new();
+        let mut to_decompress = Vec::new();
+        let mut to_recompress = Vec::new();
+        let view = &*slot;
+        position.advance(view, |index, entry| {
+            work.entries += 1;
+            let rank = self.count(view, entry, now);
+            if let Some(string) = entry.compressed_string() {
+                if view.shared.compression.is_evictable(entry.db(), entry.expires_at().is_some()) {
+                    if goal.compresses && string.dictionary().is_retired.load(Relaxed) {
+                        work.string_bytes += string.length();
+                        to_recompress.push(index);
+                    }
+                } else if goal.room_bytes > 0 {
+                    goal.room_bytes = goal.room_bytes.saturating_sub(entry.saved_bytes());
+                    work.string_bytes += string.length();
+                    to_decompress.push(index);
+                } else {
+                    work.has_skipped = true;
+                }
+            } else if goal.compresses
+                // Equally cold entries of a memory region are compressed together, so that whole pages become free.
+                && self.threshold.evicts(rank, noise(entry, 0) >> 32)
+                && let Some(string) = candidate(view, entry)
+            {
+                work.string_bytes += string.len();
+                cold.push(entry.clone());
+            }
+            match work.string_bytes < STRING_BYTES_PER_STEP {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
+        to_decompress.iter().chain(&to_recompress).for_each(|index| slot.decompress(*index));
+        cold.extend(to_recompress.iter().filter_map(|index| slot.tables.get(*index)).cloned());
+        cold
+    }
+
+    /// Compresses the strings of some clones, and stores the frames in the slot that `lock` returns. Returns the saved bytes.
+    fn compress<'k, S: 'k>(
+        &mut self,
+        originals: &[Entry],
+        lock: impl FnOnce() -> Option<SlotGuard<'k, S>>,
+        pause: impl Fn(),
+    ) -> u64 {
+        let Some(encoder) = self.dictionaries.encoder().filter(|_| !originals.is_empty()) else {
+            return 0;
+        };
+        let mut frames = Vec::new();
+        for original in originals {
+            frames.extend(encoder.compress(original.string()).map(|frame| (original, frame)));
+            pause();
+        }
+        let Some(mut guard) = lock() else { return 0 };
+        let mut slot = guard.entries();
+        let saved_bytes = frames
+            .iter()
+            .filter_map(|(original, frame)| slot.store_frame(original, frame, &encoder.dictionary))
+            .sum();
+        self.dictionaries.saved_bytes += saved_bytes;
+        saved_bytes
+    }
+}
+
+/// What a round has done so far.
+#[derive(Default)]
+struct RoundWork {
+    /// The number of examined entries.
+    entries: usize,
+    /// The length of the strings that were copied or decompressed, in bytes.
+    string_bytes: usize,
+    /// See [`CompressionResult::has_skipped`].
+    has_skipped: bool,
+}
+
+impl<S> Keyspace<S> {
+    /// Returns whether some of the first thousand entries look worth compressing. Waits for no slot.
+    pub fn has_compressible_values(&self) -> bool {
+        let mut position = WalkPosition::default();
+        let mut entries = 0;
+        let mut is_found = false;
+        while !is_found
+            && entries < PROBED_ENTRIES
+            && let Some(slot) = position.slot(self)
+        {
+            let mut guard = self.try_lock(slot).filter(|guard| !guard.is_checked_out());
+            match guard.as_mut().map(SlotGuard::entries).filter(has_evictable_keys) {
+                None => position.skip_slot(),
+                Some(slot) => position.advance(&slot, |_, entry| {
+                    entries += 1;
+                    is_found |= candidate(&slot, entry).is_some();
+                    ControlFlow::Continue(())
+                }),
+            }
+        }
+        is_found
+    }
+}
+
+/// Returns whether a slot has a key that may be evicted. Looks at no entry.
+fn has_evictable_keys(slot: &Entries<'_>) -> bool {
+    DbKind::ALL.into_iter().any(|kind| match slot.shared.compression.evictable(kind) {
+        EvictableKeys::None => false,
+        EvictableKeys::Volatile => kind.databases().any(|db| slot.expires(db) > 0),
+        EvictableKeys::All => kind.databases().any(|db| slot.len(db) > 0),
+    })
+}
+
+/// Returns the string of an entry if it may be compressed, and is likely to shrink.
+fn candidate<'e>(slot: &Entries<'_>, entry: &'e Entry) -> Option<&'e [u8]> {
+    slot.compressible(entry)
+        .filter(|string| string.len() >= STRING_BYTES_MIN && !looks_random(string))
+}
+
+/// Returns whether the middle of a string has as many different bytes as encrypted or compressed data has. The string must have
+/// at least [`STRING_BYTES_MIN`] bytes.
+fn looks_random(string: &[u8]) -> bool {
+    let mut seen = [0_u8; 256];
+    for byte in &string[(string.len() - STRING_BYTES_MIN) / 2..][..STRING_BYTES_MIN] {
+        seen[usize::from(*byte)] = 1;
+    }
+    seen.into_iter().map(u32::from).sum::<u32>() >= RANDOM_DISTINCT_BYTES_MIN
+}
