@@ -10,6 +10,7 @@ FIGURES = (
     Figure("CPU per pipelined Lua script", 1, "commands", "script P=16"),
     Figure("CPU per pipelined ZPOPMIN", 1, "commands", "ZPOPMIN P=16"),
     Figure("Memory per key", 1, "memory", "16 + 64"),
+    Figure("Memory per key in a full cache of Debian's package records", 1, "memory", "full cache of Debian's package records as JSON"),
     Figure("CPU per SET with a replica", 2, "replication", "SET P=1", "annulet-replica"),
     Figure("CPU per SET in a small cluster", 3, "forwarding", "SET P=1"),
     Figure("CPU per GET in a large cluster", 16, "scaling", "GET P=1"),
