@@ -293,7 +293,7 @@ impl Entry {
 
     /// Returns the memory that the entry would take if its value were neither compressed nor spilled. Eviction rates the entry by this size.
     #[inline]
-    pub(crate) fn content_bytes(&self) -> u64 {
+    pub(crate) fn plain_bytes(&self) -> u64 {
         self.allocated_bytes() + self.saved_bytes() + self.spilled().map_or(0, SpilledValue::bytes)
     }
 
@@ -306,7 +306,7 @@ impl Entry {
     #[inline]
     pub(crate) fn touch(&mut self, now: UnixMillis, heat: &EvictionScorer) {
         let tag = self.0.tag();
-        let access = heat.accessed(tag.access, || self.content_bytes(), now);
+        let access = heat.accessed(tag.access, || self.plain_bytes(), now);
         if access != { tag.access } {
             self.0.set_tag(EntryTag { access, ..tag });
         }

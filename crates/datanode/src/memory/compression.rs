@@ -154,8 +154,9 @@ impl Memory {
     pub(crate) fn compress_before_evicting(&self) {
         let max = self.configured_max();
         let used_bytes = self.slots.keyspace().used_bytes();
-        let compresses =
-            used_bytes > max && is_short(self) && self.slots.keyspace().has_compressible_values();
+        let compresses = used_bytes > max
+            && may_compress(self)
+            && self.slots.keyspace().has_compressible_values();
         let interim_max = if compresses { interim_max_for(used_bytes) } else { 0 };
         self.compression.interim_max.store(interim_max, Relaxed);
         if compresses {
@@ -222,20 +223,20 @@ fn activity_bytes(memory: &Memory) -> u64 {
 }
 
 /// Returns whether memory is short, and further values may be compressed.
-fn is_short(memory: &Memory) -> bool {
+fn may_compress(memory: &Memory) -> bool {
     let state = &memory.compression.state;
     let max = memory.configured_max();
     max > 0
         && memory.counted_bytes() > levels::COMPRESSION.of(max)
         && state.is_enabled()
         && !super::is_always_full(max)
-        && DbKind::ALL.iter().any(|kind| memory.policy(*kind).rule().is_some())
+        && DbKind::ALL.iter().any(|kind| state.evictable(*kind) != EvictableKeys::None)
         && state.saved_bytes() < saved_bytes_max(memory)
 }
 
 /// Returns whether the thread should be compressing now.
 fn is_due(memory: &Memory) -> bool {
-    is_short(memory) && activity_bytes(memory) >= memory.compression.due_at_bytes.load(Relaxed)
+    may_compress(memory) && activity_bytes(memory) >= memory.compression.due_at_bytes.load(Relaxed)
 }
 
 /// Returns the most bytes that compression may save. The plain values must fit twice into the disk of a data directory, as a snapshot
@@ -262,7 +263,7 @@ impl CompressionWork {
         if compression.state.values() == 0 {
             compression.has_unevictable_values.store(false, Relaxed);
             // The dictionary holds fragments of values that no longer exist, as after a FLUSHALL.
-            if self.has_compressed || !is_short(memory) {
+            if self.has_compressed || !may_compress(memory) {
                 *self = Self::default();
             }
         }

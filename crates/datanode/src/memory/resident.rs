@@ -28,9 +28,9 @@ const TOLERATED_BYTES_MIN: u64 = 8_000_000;
 const SAMPLES: usize = 4;
 /// While scripts or resync backlogs hold temporary memory, only fragmentation that lasts this many milliseconds counts.
 const WINDOW_MS: u64 = 30_000;
-/// Resync backlogs count as temporary memory for this many milliseconds after they were freed. They leave holes between the entries,
-/// which the defragmentation closes meanwhile. Evicting keys for those holes would only make more of them.
-const AFTER_BACKLOGS_MS: u64 = 10_000;
+/// Resync backlogs, and compressing many values at once, leave holes between the entries. These count as temporary memory for this many
+/// milliseconds, in which the defragmentation closes them. Evicting keys for those holes would only make more of them.
+const RECENT_HOLES_MS: u64 = 10_000;
 
 /// A warning advises more memory rather than a `maxmemory` below this many bytes.
 const ADVISED_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -56,8 +56,8 @@ pub(crate) struct ResidentMemory {
     /// The least fragmentation since `window_began_ms`, in boot milliseconds; that is 0 while scripts hold no temporary memory.
     window_min: AtomicU64,
     window_began_ms: AtomicU64,
-    /// Until when resync backlogs count as temporary memory, in boot milliseconds.
-    backlogs_until_ms: AtomicU64,
+    /// Until when [recent holes](RECENT_HOLES_MS) count as temporary memory, in boot milliseconds.
+    holes_until_ms: AtomicU64,
     /// Until when the process [conserves memory](process::conserve_memory), in boot milliseconds.
     conserves_until_ms: AtomicU64,
 }
@@ -101,12 +101,12 @@ impl ResidentMemory {
         self.wasted.store(samples.into_iter().min().unwrap_or(0), Relaxed);
     }
 
-    /// Returns whether the node has resync backlogs, or has had some a moment ago.
-    fn has_recent_backlogs(&self, has_backlogs: bool, now_ms: u64) -> bool {
-        if has_backlogs {
-            self.backlogs_until_ms.store(now_ms + AFTER_BACKLOGS_MS, Relaxed);
+    /// Returns whether the node is making [temporary holes](RECENT_HOLES_MS), or did so a moment ago.
+    fn has_recent_holes(&self, makes_holes: bool, now_ms: u64) -> bool {
+        if makes_holes {
+            self.holes_until_ms.store(now_ms + RECENT_HOLES_MS, Relaxed);
         }
-        now_ms < self.backlogs_until_ms.load(Relaxed)
+        now_ms < self.holes_until_ms.load(Relaxed)
     }
 
     /// Takes a sample of the fragmentation while scripts hold temporary memory. Returns the least one at the end of each window.
@@ -210,16 +210,15 @@ impl Memory {
         let may_waste =
             !self.settings.initial.shares_process && used >= levels::WASTE_MEASURED.of(max);
         let now = if may_waste { now } else { 0 };
-        // Compressing a large part of the values at once leaves holes as backlogs do.
-        let has_backlogs = self.durability.resync_backlogs.bytes() > 0 || self.max_is_interim();
-        let has_recent_backlogs = resident.has_recent_backlogs(has_backlogs, clock::boot_millis());
+        let makes_holes = self.durability.resync_backlogs.bytes() > 0 || self.max_is_interim();
+        let has_recent_holes = resident.has_recent_holes(makes_holes, clock::boot_millis());
         // Compression leaves holes between the plain values that stay, which the defragmentation closes. They cost no key meanwhile, unless
         // the system is about to run out of memory.
         let holes = self.compression.state.saved_bytes().min(levels::WASTE_OF_COMPRESSION.of(max));
         let danger =
             now.saturating_sub(levels::SYSTEM_LIMIT.of(self.budget_inputs.lock().node_bytes));
         let counted = |waste: u64| waste.saturating_sub(holes).max(danger.min(waste));
-        if !has_recent_backlogs && !self.slots.busy.has_temporary_memory() {
+        if !has_recent_holes && !self.slots.busy.has_temporary_memory() {
             resident.add_sample(counted(resident.waste(
                 now,
                 used,

@@ -133,8 +133,8 @@ pub fn is_mutable(name: &str) -> bool {
         || Config::setting(name).and_then(apply_hook).is_some()
 }
 
-/// Returns whether the setting with this name decides which keys may be evicted.
-pub(super) fn controls_eviction(name: &str) -> bool {
+/// Returns whether the setting with this name affects which keys are evicted, or when.
+pub(crate) fn controls_eviction(name: &str) -> bool {
     matches!(name, "maxmemory" | "maxmemory-policy" | "unsharded-maxmemory-policy" | "compression")
 }
 
@@ -156,12 +156,7 @@ pub(crate) fn assume_eviction_settings(node: &Node, stored: &Settings) {
 pub(crate) fn check_memory(node: &Node, values: &BTreeMap<String, String>) -> Result<(), Error> {
     let new = with_eviction_settings(node, &node.settings.current.lock(), values);
     compression::check_settings(&node.memory, &new).map_err(|reason| Error::ConfigSet {
-        name: values
-            .keys()
-            .rfind(|name| controls_eviction(name))
-            .cloned()
-            .unwrap_or_default()
-            .into(),
+        name: values.keys().rfind(|name| controls_eviction(name)).cloned().unwrap_or_default(),
         reason: reason.to_string(),
     })
 }

@@ -60,7 +60,7 @@ ascending! {
     WASTE_MEASURED = Share(4);
     /// From this level on, free pages may go back to the system early.
     PAGE_RELEASE = Below(4);
-    /// Below this level, every read leaves a compressed value plain.
+    /// Below this level, even reads of cold keys may decompress values permanently.
     AMPLE_FOR_PLAIN_VALUES = Below(4);
     /// Without eviction, the largest writes are refused from here on. Smaller ones still fit, so workers can finish their jobs.
     LARGE_WRITE_REFUSAL = Below(8);

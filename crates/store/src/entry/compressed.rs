@@ -37,7 +37,7 @@ pub struct CompressionState {
     is_enabled: AtomicBool,
     /// The [`EvictableKeys`] by [`DbKind`].
     evictable: [AtomicU8; 2],
-    /// A read leaves a value plain if its key has a lower coldness than this.
+    /// A read decompresses a value permanently if its key has a lower coldness than this.
     pub(crate) hot_below: AtomicI64,
     /// The bytes by which reads may let the entries grow.
     promotion_credit: AtomicU64,
@@ -101,7 +101,7 @@ impl CompressionState {
             >= if has_deadline { EvictableKeys::Volatile } else { EvictableKeys::All }
     }
 
-    /// Lets reads of hot keys decompress values for good, until the entries have grown by `bytes`. Replaces the earlier credit.
+    /// Lets reads of hot keys decompress values permanently, until the entries have grown by `bytes`. Replaces the earlier credit.
     /// With `is_ample`, every key counts as hot until a [`Compressor`](crate::Compressor) runs again.
     pub fn set_promotion_credit(&self, bytes: u64, is_ample: bool) {
         self.promotion_credit.store(bytes, Relaxed);
@@ -110,8 +110,8 @@ impl CompressionState {
         }
     }
 
-    /// Returns whether a read leaves a value plain, and charges its growth of `bytes` if so.
-    pub(crate) fn promotes(&self, coldness: i64, bytes: u64) -> bool {
+    /// Returns whether a read may decompress a value permanently, and charges its growth of `bytes` if so.
+    pub(crate) fn try_promote(&self, coldness: i64, bytes: u64) -> bool {
         coldness < self.hot_below.load(Relaxed)
             && (self.promotion_credit)
                 .fetch_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes.max(1)))

@@ -25,7 +25,7 @@ use crate::table::{bucket, prefetch};
 const STRING_BYTES_MIN: usize = 128;
 /// The hottest 1/8 of the memory stays plain.
 const HOT_SHARE: u64 = 8;
-/// A read decompresses a value for good only if it is this much hotter than the threshold, so that it is not compressed again at once.
+/// A read decompresses a value permanently only if it is this much hotter than the threshold, so that it is not compressed again at once.
 const PROMOTION_MARGIN: i64 = 4;
 /// Buckets that are examined while a slot is locked.
 const BUCKETS_PER_LOCK: usize = 512;
@@ -217,7 +217,7 @@ impl Compressor {
         );
     }
 
-    /// Counts an entry for the threshold, and returns its rank.
+    /// Counts an entry for the threshold, and returns its rank. All databases share the threshold, and so they use the same half-life.
     fn count(&mut self, slot: &Entries<'_>, entry: &Entry, now: UnixMillis) -> usize {
         let rank =
             rank_of_coldness(slot.shared.heat(DbKind::Sharded).coldness(entry.access(), now));

@@ -349,8 +349,8 @@ impl Evictor {
         self.slots_without_candidate = 0;
         let access = entry.access();
         // A compressed entry ranks like a plain one. Otherwise new values would be evicted before they are compressed.
-        let content_bytes = entry.content_bytes();
-        let score = heat.score(access, content_bytes, now);
+        let plain_bytes = entry.plain_bytes();
+        let score = heat.score(access, plain_bytes, now);
         let noise = noise(entry, self.salt);
         let rank = match (rule.first, deadline) {
             (EvictionOrder::Coldest, _) => rank_of_coldness(score),
@@ -359,14 +359,14 @@ impl Evictor {
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
         // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
-        let bytes = content_bytes - entry.saved_bytes();
+        let bytes = plain_bytes - entry.saved_bytes();
         self.threshold.count(rank, bytes);
         round.evicted.candidate_bytes += bytes;
-        self.heat_tuner.seen(heat, access, content_bytes, score);
+        self.heat_tuner.seen(heat, access, plain_bytes, score);
         let evicts = self.threshold.evicts(rank, noise >> 32);
         if evicts {
             // The write buffer holds plain values.
-            round.evicted.bytes += if self.spills.is_some() { content_bytes } else { bytes };
+            round.evicted.bytes += if self.spills.is_some() { plain_bytes } else { bytes };
             self.heat_tuner.evicted(access.idle_seconds(now), score);
         }
         evicts

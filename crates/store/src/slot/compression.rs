@@ -26,11 +26,12 @@ pub(super) fn read_compressed<'e>(
     output: &'e mut WriteOutput,
     now: UnixMillis,
 ) -> EntryRef<'e> {
-    // The coldness before this access, so that a scan leaves all values compressed.
+    // The coldness before this access, so that a scan leaves all values compressed. All databases share one threshold for compression,
+    // so they are all measured with the half-life of the sharded ones.
     let coldness = shared.heat(DbKind::Sharded).coldness(entry.access(), now);
     entry.touch(now, shared.heat(entry.db().kind()));
     let plain = entry.plain().into_owned();
-    if !shared.compression.promotes(coldness, entry.saved_bytes()) {
+    if !shared.compression.try_promote(coldness, entry.saved_bytes()) {
         return EntryRef(output.plain_copy.insert(plain));
     }
     replace(entry, plain, metadata);
@@ -92,7 +93,7 @@ impl Entries<'_> {
         let entry = self.tables.get(index)?;
         let string = self.compressible(entry).filter(|string| *string == original.string())?;
         let compressed = Entry::compressed(entry.header(), frame, string.len(), dictionary)?;
-        if compressed.saved_bytes() < compressed.content_bytes() / SAVED_SHARE_MIN {
+        if compressed.saved_bytes() < compressed.plain_bytes() / SAVED_SHARE_MIN {
             return None;
         }
         let saved_bytes = entry.allocated_bytes().saturating_sub(compressed.allocated_bytes());

@@ -250,7 +250,7 @@ impl Entries<'_> {
             {
                 return;
             }
-            if entry.content_bytes() > SMALL_ENTRY_BYTES_MAX || entry.spilled().is_some() {
+            if entry.plain_bytes() > SMALL_ENTRY_BYTES_MAX || entry.spilled().is_some() {
                 // The clone copies the key or a compressed entry. It shares a large value until the key is written.
                 let copied = if entry.is_compressed() {
                     entry.allocated_bytes()

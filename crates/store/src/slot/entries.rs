@@ -348,7 +348,7 @@ impl Entries<'_> {
         old.map_or(AccessStats::at(now), |entry| {
             self.shared.heat(entry.db().kind()).accessed(
                 entry.access(),
-                || entry.content_bytes(),
+                || entry.plain_bytes(),
                 now,
             )
         })

@@ -141,7 +141,7 @@ impl Entries<'_> {
     }
 
     /// Appends the effects that create all entries, at once. Needs no export, and takes time in proportion to
-    /// [`content_bytes`](Self::content_bytes). Entries with spilled values are added to `spilled` instead.
+    /// [`plain_bytes`](Self::plain_bytes). Entries with spilled values are added to `spilled` instead.
     pub fn export_all(&self, out: &mut Vec<u8>, spilled: &mut SpilledEntries) {
         for entry in self.tables.iter() {
             if entry.spilled().is_some() { spilled.push(entry) } else { write_entry(entry, out) }
@@ -149,7 +149,7 @@ impl Entries<'_> {
     }
 
     /// Returns the memory that the entries would take without their tables if no value were spilled or compressed, in bytes.
-    pub fn content_bytes(&self) -> u64 {
+    pub fn plain_bytes(&self) -> u64 {
         self.metadata.entry_bytes + self.spilled_bytes() + self.saved_bytes()
     }
 
@@ -196,7 +196,7 @@ impl Entries<'_> {
     pub fn unsent_bytes(&self) -> u64 {
         let Some(export) = self.metadata.export() else { return 0 };
         let partials = export.partials.unsent_bytes(|db, key| self.string_len(db, key));
-        let entries = if export.cursor < SCAN_POSITIONS { self.content_bytes() } else { 0 };
+        let entries = if export.cursor < SCAN_POSITIONS { self.plain_bytes() } else { 0 };
         export.log.bytes() as u64 + partials + entries
     }
 
@@ -299,7 +299,7 @@ impl Entries<'_> {
         if export.cursor == 0
             && export.only.is_none_or(|db| self.len(db) == self.total_len())
             && self.spilled_bytes() == 0
-            && self.content_bytes() <= chunk.room_bytes() as u64
+            && self.plain_bytes() <= chunk.room_bytes() as u64
         {
             let start = chunk.out.len();
             let room_bytes = chunk.room_bytes();

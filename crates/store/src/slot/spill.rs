@@ -119,7 +119,7 @@ impl Entries<'_> {
         let entry = self.find(db, key).and_then(|index| self.tables.get(index));
         let heat = self.shared.heat(DbKind::Sharded);
         entry.is_some_and(|entry| {
-            heat.is_hotter_than_evicted(entry.access(), entry.content_bytes(), now)
+            heat.is_hotter_than_evicted(entry.access(), entry.plain_bytes(), now)
         })
     }
 

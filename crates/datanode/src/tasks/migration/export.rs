@@ -97,7 +97,7 @@ impl ExportedSlot {
     fn begin(&mut self, node: &Node, entries: &mut Entries<'_>, out: &mut Vec<u8>) {
         if let Some(copy) = self.kept_copy {
             let missed = node.durability.resync_backlogs.take(self.slot, copy, self.epoch);
-            self.missed = missed.filter(|it| it.unsent_bytes() as u64 <= entries.content_bytes());
+            self.missed = missed.filter(|it| it.unsent_bytes() as u64 <= entries.plain_bytes());
             match self.missed {
                 Some(_) => entries.start_export_of_changes(),
                 None => Effect::Flush { db: None }.encode(out),

@@ -56,7 +56,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
     let work = async {
         let mut measured_at = None;
         let mut retry_ms = 0;
-        let mut saved_bytes = node.memory.plain_bytes();
+        let mut bytes_at_snapshot = node.memory.plain_bytes();
         let mut rotator = LogRotator { requests: rotations, start: None };
         loop {
             let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
@@ -73,7 +73,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
             let bytes_min = node.settings.current.lock().compaction_min_size;
             // A few records can delete most keys, and the snapshot still has them.
             let used_bytes = node.memory.plain_bytes();
-            let has_shrunk = usage.snapshot_bytes > bytes_min && used_bytes < saved_bytes / 4;
+            let has_shrunk = usage.snapshot_bytes > bytes_min && used_bytes < bytes_at_snapshot / 4;
             if (has_shrunk || needs_compaction(usage, bytes_min))
                 && clock::boot_millis() >= retry_ms
             {
@@ -83,7 +83,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
                 continue;
             }
             match save(&node, persistence, &mut rotator).await {
-                true => saved_bytes = used_bytes.max(node.memory.plain_bytes()),
+                true => bytes_at_snapshot = used_bytes.max(node.memory.plain_bytes()),
                 false => retry_ms = clock::boot_millis() + RETRY_PAUSE_MS,
             }
         }
@@ -197,12 +197,12 @@ async fn write_all(
 
 /// Returns how many threads should write the next snapshot.
 fn writer_count(node: &Node, persistence: &Persistence, usage: DiskUsage) -> usize {
-    let content_bytes = node.memory.plain_bytes();
+    let plain_bytes = node.memory.plain_bytes();
     // Each writer needs disk space for its new file beside the old one.
-    if usage.available_bytes / 2 < content_bytes || persistence.snapshots.lock().has_last_failed() {
+    if usage.available_bytes / 2 < plain_bytes || persistence.snapshots.lock().has_last_failed() {
         return 1;
     }
-    let bytes_min = (content_bytes / LARGE_SLOT_SHARE).max(CHUNK_BYTES as u64);
+    let bytes_min = (plain_bytes / LARGE_SLOT_SHARE).max(CHUNK_BYTES as u64);
     let is_large = |slot| node.slots.stats(slot).plain_bytes() > bytes_min;
     let large_files = (0..SNAPSHOT_FILES).filter(|&index| slots_of_snapshot(index).any(is_large));
     // Writers on all cores would delay requests, despite their low priority.
@@ -426,7 +426,7 @@ impl FileWriter<'_> {
         self.sequence = sequence;
         // A migration replaces the export, and dropping the slot ends it. Then the slot starts over.
         if export_id.is_none() || entries.export_id() != *export_id {
-            let is_small = entries.content_bytes() <= CHUNK_BYTES as u64;
+            let is_small = entries.plain_bytes() <= CHUNK_BYTES as u64;
             if !is_small && (is_migrating || entries.is_exporting()) {
                 return SlotStep::Wait;
             }
