@@ -184,6 +184,12 @@ impl Settings {
         set.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
     }
 
+    /// Returns the settings whose names `is_wanted` accepts.
+    pub fn filtered(&self, is_wanted: impl Fn(&str) -> bool) -> Self {
+        let wanted = self.0.iter().filter(|(name, _)| is_wanted(name));
+        Self(wanted.map(|(name, setting)| (name.clone(), setting.clone())).collect())
+    }
+
     /// Changes several settings at once. `version` is the topology version at which they were decided.
     ///
     /// # Errors

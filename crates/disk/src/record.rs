@@ -8,6 +8,7 @@ const RESET: u64 = 2;
 const TERM: u64 = 3;
 const TOPOLOGY: u64 = 4;
 const CHECKPOINT: u64 = 5;
+const SETTINGS: u64 = 6;
 
 /// The term in a [`Record::Term`] that removes the term of a slot and keeps its entries. No slot has an owner in this epoch.
 pub const NO_TERM: Epoch = Epoch(0);
@@ -42,6 +43,8 @@ pub enum Record<'a> {
     },
     /// A configuration of the NameNode that the node has applied, as JSON.
     Topology(&'a [u8]),
+    /// The cluster's settings for eviction, as JSON. A snapshot file begins with them, because they decide which values may be compressed.
+    Settings(&'a [u8]),
     /// Ends a slot in a snapshot.
     Checkpoint {
         /// The slot.
@@ -75,6 +78,7 @@ impl<'a> Record<'a> {
                 put(&[TERM, slot.get().into(), term.0, sequence], &[])
             }
             Self::Topology(json) => put(&[TOPOLOGY, json.len() as u64], json),
+            Self::Settings(json) => put(&[SETTINGS, json.len() as u64], json),
             Self::Checkpoint { slot, position } => {
                 put(&[CHECKPOINT, slot.get().into(), position], &[])
             }
@@ -84,8 +88,10 @@ impl<'a> Record<'a> {
     /// Takes the first record from `input`; `None` if it is malformed.
     pub(crate) fn decode(input: &mut ByteReader<'a>) -> Option<Self> {
         let kind = input.number()?;
-        if kind == TOPOLOGY {
-            return input.bytes().map(Self::Topology);
+        match kind {
+            TOPOLOGY => return input.bytes().map(Self::Topology),
+            SETTINGS => return input.bytes().map(Self::Settings),
+            _ => {}
         }
         let slot = Slot::new(u16::try_from(input.number()?).ok()?)?;
         Some(match kind {
@@ -104,7 +110,7 @@ impl<'a> Record<'a> {
             | Self::Reset { slot, .. }
             | Self::Term { slot, .. }
             | Self::Checkpoint { slot, .. } => Some(slot),
-            Self::Topology(_) => None,
+            Self::Topology(_) | Self::Settings(_) => None,
         }
     }
 }

@@ -8,6 +8,7 @@ use super::{
     AbortCause, AttemptId, Config, HealthProblem, Load, MalformedMessage, Refusal, SlotsAtEpoch,
     ToNameNode, ToNode,
 };
+use crate::settings::Settings;
 use annulet_ring::{Generation, NodeId, NodeRef, SlotSet};
 
 /// The longest part of an unknown verb that is shown.
@@ -121,6 +122,21 @@ impl Config {
     /// When the JSON is no configuration.
     pub fn decode(json: &[u8]) -> Result<Self, MalformedMessage> {
         parse(b"CONFIG", json)
+    }
+}
+
+impl Settings {
+    /// Returns the settings as JSON.
+    pub fn encode(&self) -> String {
+        json(self)
+    }
+
+    /// Decodes what [`encode`](Self::encode) has returned.
+    ///
+    /// # Errors
+    /// When the JSON does not hold settings.
+    pub fn decode(json: &[u8]) -> Result<Self, MalformedMessage> {
+        parse(b"SETTINGS", json)
     }
 }
 

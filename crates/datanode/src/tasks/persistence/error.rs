@@ -32,7 +32,7 @@ pub(crate) enum PersistenceError {
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum LoadOverflow {
     #[error(
-        "the data directory does not fit into the {limit_mb} MB of this machine or container; nothing was changed. Give the node more memory. If the values were compressed before, starting it with its former maxmemory-policy and compression helps too"
+        "the data directory does not fit into the {limit_mb} MB of this machine or container; nothing was changed. Give the node more memory. If the values were compressed before, starting it with its former maxmemory and maxmemory-policy helps too"
     )]
     Memory { limit_mb: u64 },
     #[error(

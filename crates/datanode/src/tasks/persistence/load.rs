@@ -13,6 +13,7 @@ use annulet_disk::{LogEnd, NO_TERM, Record, SPILL_FILE_BYTES_MIN};
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{UnixMillis, ValueStore};
+use parking_lot::Mutex;
 
 use super::error::{LoadOverflow, PersistenceError, RecordError};
 use crate::durability::persistence::Persistence;
@@ -56,19 +57,20 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     let log = &persistence.log;
     let started_ms = clock::boot_millis();
     let now = UnixMillis(clock::unix_millis());
-    let assume_settings = |stored: &Settings| {
+    let use_own_settings = || {
         if node.lifecycle.is_loading() {
-            settings::assume_eviction_settings(node, stored);
+            settings::assume_eviction_settings(node, &Settings::default());
         }
     };
-    assume_settings(&Settings::default());
+    use_own_settings();
+    let stored_settings = Mutex::default();
     let overflow = OnceLock::new();
     let checked_bytes = AtomicU64::new(0);
     let load_record = |record: Record<'_>| {
         if !node.lifecycle.is_loading() {
             return Err(RecordError::NoCluster);
         }
-        apply(node, persistence, record, now)?;
+        apply(node, persistence, &stored_settings, record, now)?;
         let fits = check_spill_disk(node).and_then(|()| check_memory(node, &checked_bytes));
         Ok(fits.inspect_err(|error| _ = overflow.set(error.clone()))?)
     };
@@ -79,8 +81,8 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     let end = end.map_err(|error| {
         overflow.into_inner().map_or(PersistenceError::Disk(error), PersistenceError::Overflow)
     })?;
-    // The NameNode's first configuration changes the node's own settings.
-    assume_settings(&Settings::default());
+    // The stored settings may be outdated. The NameNode's first configuration brings the present ones, as changes to the node's own.
+    use_own_settings();
     log.start_at(end.position);
     if !node.lifecycle.is_loading() {
         return Ok(end);
@@ -138,6 +140,12 @@ fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverfl
     }
     checked_bytes.store(used_bytes, Relaxed);
     let limit_bytes = process::memory_limit_bytes();
+    if used_bytes
+        > levels::REPLICAS_FULL.of(node.memory.max()).max(levels::SYSTEM_DEFAULT.of(limit_bytes))
+    {
+        // Compression may have been turned off after the node had filled up. Nothing can be evicted yet, and a cache must not stop the start.
+        node.memory.compression.state.set_enabled(true);
+    }
     match process::anonymous_bytes() > levels::SYSTEM_EXHAUSTED.of(limit_bytes) {
         true => Err(LoadOverflow::Memory { limit_mb: limit_bytes / 1_000_000 }),
         false => Ok(()),
@@ -147,9 +155,17 @@ fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverfl
 fn apply(
     node: &Node,
     persistence: &Persistence,
+    stored_settings: &Mutex<Settings>,
     record: Record<'_>,
     now: UnixMillis,
 ) -> Result<(), RecordError> {
+    let learn = |settings: &Settings| {
+        // The lock is held to the end, so that another thread cannot apply older settings afterwards.
+        let mut stored = stored_settings.lock();
+        if !stored.learn(&settings.filtered(settings::controls_eviction)).is_empty() {
+            settings::assume_eviction_settings(node, &stored);
+        }
+    };
     match record {
         Record::Changes { slot, sequence, effects } => {
             spill::apply_in_parts(&node.memory, slot, effects, |effects| {
@@ -180,12 +196,11 @@ fn apply(
             let mut view = persistence.loaded_view.lock();
             // The log may begin before the snapshot, with a configuration of an earlier NameNode.
             if let Ok(next) = view.apply(&topology) {
-                if next.settings() != view.settings() {
-                    settings::assume_eviction_settings(node, next.settings());
-                }
+                learn(next.settings());
                 *view = Arc::new(next);
             }
         }
+        Record::Settings(json) => learn(&Settings::decode(json)?),
         Record::Checkpoint { .. } => return Err(RecordError::StrayCheckpoint),
     }
     Ok(())

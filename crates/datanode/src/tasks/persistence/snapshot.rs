@@ -21,6 +21,7 @@ use super::error::PersistenceError;
 use super::log_writer::Rotation;
 use crate::durability::persistence::Persistence;
 use crate::node::Node;
+use crate::reconfiguration::settings::controls_eviction;
 use crate::state::buffer_budget::BufferClass;
 use crate::state::lock_time::measured;
 use crate::state::slots::SlotLock;
@@ -342,6 +343,10 @@ impl FileWriter<'_> {
     async fn write_file(&mut self, index: usize) -> Result<(), PersistenceError> {
         let Persistence { directory, log, .. } = self.persistence;
         let mut file = SnapshotWriter::create(directory, index, self.snapshot.writers)?;
+        // The files are loaded in parallel, so each of them needs the settings.
+        let view = self.node.durability.latest_known_view(&self.node.topology);
+        let settings = view.settings().filtered(controls_eviction);
+        Record::Settings(settings.encode().as_bytes()).encode(&mut self.records);
         for slot in slots_of_snapshot(index) {
             let mut export_id = None;
             let outcome = self.write_slot(slot, &mut export_id, &mut file).await;
