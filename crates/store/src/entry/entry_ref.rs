@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::entry::{CompressedString, Entry, SpilledValue};
-use crate::primitives::UnixMillis;
+use crate::primitives::{ColdBox, UnixMillis};
 use crate::value::{AnyCollection, Collection, Hash, Type};
 
 /// The value of an entry, by its type.
@@ -82,33 +82,54 @@ impl<'e> Value<'e> {
 
 /// An entry of a locked slot.
 #[derive(Clone, Copy)]
-pub struct EntryRef<'e>(pub(crate) &'e Entry);
+pub struct EntryRef<'e> {
+    pub(crate) entry: &'e Entry,
+    /// A temporary copy of the entry's compressed string. It cannot be shared, because the limits for replies assume that a shared
+    /// value takes no further memory.
+    plain_copy: Option<&'e Vec<u8>>,
+}
 
 impl<'e> EntryRef<'e> {
-    /// Returns the value.
-    pub fn value(self) -> Value<'e> {
-        self.0.value()
+    /// Refers to an entry as it is stored.
+    #[inline]
+    pub(crate) fn new(entry: &'e Entry) -> Self {
+        Self { entry, plain_copy: None }
     }
 
-    /// Returns the value of a large string, which can be kept after the slot is unlocked. `None` for small strings and
+    /// Refers to an entry with its plain value. A compressed string is decompressed into `buffer`.
+    pub(crate) fn plain(entry: &'e Entry, buffer: &'e mut ColdBox<Vec<u8>>) -> Self {
+        let plain_copy = entry.compressed_string().map(|string| {
+            let buffer = buffer.get_or_insert_default().as_mut();
+            *buffer = string.decompress();
+            &*buffer
+        });
+        Self { entry, plain_copy }
+    }
+
+    /// Returns the value.
+    pub fn value(self) -> Value<'e> {
+        self.plain_copy.map_or_else(|| self.entry.value(), |string| Value::String(string))
+    }
+
+    /// Returns the value of a large string, which can be kept after the slot is unlocked. `None` for small or compressed strings, and for
     /// collections.
     pub fn shared_value(self) -> Option<&'e Arc<Vec<u8>>> {
-        self.0.shared_value()
+        self.entry.shared_value()
     }
 
     /// Returns the whole seconds since the last access. Wraps after 192 days.
     pub fn idle(self, now: UnixMillis) -> u32 {
-        self.0.idle_seconds(now)
+        self.entry.idle_seconds(now)
     }
 
     /// Returns the memory of the entry in bytes: key, value and its bucket in the table. A compressed value counts with its plain size,
     /// because the compressed size tells how similar the value is to those of other keys.
     pub fn memory_bytes(self) -> u64 {
-        self.0.allocated_bytes() + self.0.saved_bytes() + size_of::<Entry>() as u64
+        self.entry.allocated_bytes() + self.entry.saved_bytes() + size_of::<Entry>() as u64
     }
 
     /// Returns the deadline, `None` if the key does not expire.
     pub fn expires_at(self) -> Option<UnixMillis> {
-        self.0.expires_at()
+        self.entry.expires_at()
     }
 }

@@ -17,7 +17,7 @@ use crate::table::tables::index_of;
 /// A value stays plain unless compression saves 1/8 of the memory of its entry.
 const SAVED_SHARE_MIN: u64 = 8;
 
-/// Counts an access to a compressed entry, and returns a plain one. That replaces the entry if the key was hot and there is room.
+/// Counts an access to a compressed entry, and returns it with its plain value. The value stays plain if the key was hot and there is room.
 #[inline(never)]
 pub(super) fn read_compressed<'e>(
     entry: &'e mut Entry,
@@ -30,12 +30,11 @@ pub(super) fn read_compressed<'e>(
     // so they are all measured with the half-life of the sharded ones.
     let coldness = shared.heat(DbKind::Sharded).coldness(entry.access(), now);
     entry.touch(now, shared.heat(entry.db().kind()));
-    let plain = entry.plain().into_owned();
     if !shared.compression.try_promote(coldness, entry.saved_bytes()) {
-        return EntryRef(output.plain_copy.insert(plain));
+        return EntryRef::plain(entry, &mut output.plain_copy);
     }
-    replace(entry, plain, metadata);
-    EntryRef(entry)
+    replace(entry, entry.plain().into_owned(), metadata);
+    EntryRef::new(entry)
 }
 
 /// Replaces an entry with another form of itself.
@@ -56,10 +55,7 @@ impl Entries<'_> {
     pub fn peek_plain(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
         let index = self.live(now, db, key)?;
         let entry = self.tables.get(index)?;
-        Some(EntryRef(match entry.is_compressed() {
-            true => self.output.plain_copy.insert(entry.plain().into_owned()),
-            false => entry,
-        }))
+        Some(EntryRef::plain(entry, &mut self.output.plain_copy))
     }
 
     /// Makes the value in this bucket plain, if it is compressed.

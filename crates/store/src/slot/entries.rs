@@ -44,8 +44,8 @@ pub(crate) struct WriteOutput {
     pub(crate) garbage: ColdBox<Garbage>,
     /// The changes of a replicated slot, to be sealed before the unlock.
     pub(crate) record: ColdBox<OpenRecord>,
-    /// The plain copy of the compressed entry that was read last.
-    pub(crate) plain_copy: Option<Entry>,
+    /// The plain copy of the compressed value that was read last.
+    pub(crate) plain_copy: ColdBox<Vec<u8>>,
 }
 
 impl Entries<'_> {
@@ -76,7 +76,7 @@ impl Entries<'_> {
             return Some(read_compressed(entry, self.metadata, self.shared, self.output, now));
         }
         entry.touch(now, self.shared.heat(db.kind()));
-        Some(EntryRef(entry))
+        Some(EntryRef::new(entry))
     }
 
     /// Returns the entry of `key` as it is stored, and updates its access time.
@@ -84,7 +84,7 @@ impl Entries<'_> {
         let index = self.live(now, db, key)?;
         let entry = self.tables.get_mut(index)?;
         entry.touch(now, self.shared.heat(db.kind()));
-        Some(EntryRef(entry))
+        Some(EntryRef::new(entry))
     }
 
     /// Counts `count` further accesses to `key`.
@@ -102,13 +102,13 @@ impl Entries<'_> {
     /// Returns the entry of `key` as it is stored, without updating its access time.
     pub fn peek(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
         let index = self.live(now, db, key)?;
-        self.tables.get(index).map(EntryRef)
+        self.tables.get(index).map(EntryRef::new)
     }
 
     /// Returns how often `key` has been accessed lately, from 0 to 255 on a logarithmic scale. `None`: the key does not
     /// exist, or frequencies are not [tracked](crate::Keyspace::track_frequency).
     pub fn frequency(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<u8> {
-        self.shared.heat(db.kind()).frequency(self.peek(now, db, key)?.0.access(), now)
+        self.shared.heat(db.kind()).frequency(self.peek(now, db, key)?.entry.access(), now)
     }
 
     /// Sets value and deadline of `key` and replaces what it held.
@@ -255,7 +255,7 @@ impl Entries<'_> {
     pub fn for_each(&self, now: UnixMillis, db: Db, mut visit: impl FnMut(&[u8], EntryRef<'_>)) {
         for entry in self.tables.iter() {
             if entry.db() == db && !entry.is_expired(now) {
-                visit(entry.key(), EntryRef(entry));
+                visit(entry.key(), EntryRef::new(entry));
             }
         }
     }

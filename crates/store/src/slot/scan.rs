@@ -76,7 +76,7 @@ impl Entries<'_> {
         let end = self.block(position, |_, _, entry| {
             step.examined += 1;
             if entry.db() == db && !entry.is_expired(now) {
-                visit(entry.key(), EntryRef(entry));
+                visit(entry.key(), EntryRef::new(entry));
             }
         });
         step.next = Some(end).filter(|end| *end < SCAN_POSITIONS);
@@ -112,7 +112,7 @@ impl Entries<'_> {
             for entry in bucket::entries(table.rows) {
                 if select(&mut run, entry, true) {
                     run.count_visited(1);
-                    visit(entry.key(), EntryRef(entry));
+                    visit(entry.key(), EntryRef::new(entry));
                 }
             }
             next = table.end();
@@ -125,7 +125,7 @@ impl Entries<'_> {
             next = self.filtered_block(next, select, |_, _, entry| {
                 visited += 1;
                 key_bytes += entry.key().len();
-                visit(entry.key(), EntryRef(entry));
+                visit(entry.key(), EntryRef::new(entry));
             });
             run.count_visited(visited);
             if run.examined >= wanted.min(RUN_ENTRIES_MAX) || key_bytes >= RUN_KEY_BYTES_MAX {

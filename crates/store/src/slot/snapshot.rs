@@ -16,7 +16,7 @@ impl<'k, S> SlotGuard<'k, S> {
         let mut snapshot = OwnedEntries::empty(self);
         let mut entries = self.entries();
         for key in keys {
-            if let Some(EntryRef(entry)) = entries.touch(now, db, key) {
+            if let Some(EntryRef { entry, .. }) = entries.touch(now, db, key) {
                 let mut copies = snapshot.entries();
                 copies.set(copies.locate(db, key), entry.clone());
             }

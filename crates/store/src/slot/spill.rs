@@ -134,7 +134,7 @@ impl Entries<'_> {
         if entry.spilled().is_none() {
             entry.touch(now, self.shared.heat(db.kind()));
         }
-        Some(EntryRef(entry))
+        Some(EntryRef::new(entry))
     }
 
     /// Reverses a [`load`](Self::load) of `value`, which needs no write to disk. The value must not have been written since; the deadline may have.

@@ -306,3 +306,15 @@ fn a_compressed_value_is_spilled_by_its_plain_size_and_comes_back_plain() {
     entries.load(Db::default(), b"k").unwrap();
     assert_eq!(read(entries, b"k"), value);
 }
+
+#[test]
+fn the_plain_copy_of_a_compressed_value_cannot_outlive_the_read() {
+    let (keyspace, _) = compressing(EvictableKeys::All);
+    let mut guard = keyspace.lock(slot());
+    let mut entries = guard.entries();
+    let value = vec![b'v'; 200_000];
+    entries.put(WRITTEN, db(0), &key(0), &value, None);
+    entries.compress_all();
+    assert!(entries.get(NOW, db(0), &key(0)).unwrap().shared_value().is_none());
+    assert_eq!(read(&mut entries, &key(0)), value);
+}

@@ -145,11 +145,18 @@ fn sort(cx: &mut Context<'_>, options: &SortOptions<'_>, members: &mut Vec<&[u8]
         weighted.sort_unstable_by(|a, b| directed(a.partial_cmp(b).unwrap_or(Ordering::Equal)));
         members.extend(weighted.into_iter().map(|(_, member)| member));
     } else if let Some(pattern) = options.by {
-        // Equal members share one weight, so the weights take no more memory than the values that they are read from.
+        // Equal members share one weight, so the weights take no more memory than the plain values that they are read from.
+        // Only compressed values can exceed this limit.
+        let mut room_bytes = cx.temporary_bytes_max().max(cx.entry_bytes());
         let mut weights = HashMap::new();
         for member in members.iter() {
             if let Entry::Vacant(entry) = weights.entry(*member) {
-                entry.insert(reader.value(cx, pattern, member)?);
+                let weight = entry.insert(reader.value(cx, pattern, member)?);
+                room_bytes = room_bytes.saturating_sub(weight.as_ref().map_or(0, Vec::len) as u64);
+                if room_bytes == 0 && cx.has_compressed_values() {
+                    let text = "OOM the values of SORT BY are too large to compare; sort by shorter values, or give the node more memory";
+                    return Err(Error::Restriction(text.to_owned()));
+                }
             }
         }
         let mut weighted: Vec<_> =
