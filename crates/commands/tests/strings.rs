@@ -1,5 +1,10 @@
 //! Commands on string values: replies to the byte, and the order in which errors are found.
 
+use std::sync::Arc;
+
+use annulet_ring::Slot;
+use annulet_store::{CompressionState, DbKind, EvictableKeys};
+
 use crate::harness::{Harness, both_versions};
 
 /// Runs each line on one server and compares its reply.
@@ -307,4 +312,23 @@ fn bitop_has_the_operators_of_redis_8() {
         &mut server,
         &[("BITOP diff1 {k}out {k}x", too_few), ("BITOP ONE {k}out {k}x", ":1\r\n")],
     );
+}
+
+#[test]
+fn a_command_decompresses_a_value_at_most_once() {
+    let state = Arc::new(CompressionState::default());
+    state.set_evictable(DbKind::Sharded, EvictableKeys::All);
+    let mut server = Harness::new();
+    server.keyspace = server.keyspace.with_compression(Arc::clone(&state));
+    let pfadd = (0..5000).fold("PFADD k".to_owned(), |line, number| format!("{line} {number}"));
+    server.run(&pfadd);
+    let lines =
+        ["STRLEN k", &pfadd, "BITFIELD k GET u8 0 GET u8 8", "APPEND k v", "SETRANGE k 0 v"];
+    let decompressions = lines.map(|line| {
+        server.keyspace.lock(Slot::of_key(b"k")).entries().compress_all();
+        let before = state.decompressions();
+        server.run(line);
+        state.decompressions() - before
+    });
+    assert_eq!(decompressions, [0, 1, 1, 1, 1]);
 }

@@ -242,6 +242,18 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns the length of a string key in bytes, and marks the key as used. A key that holds another type is an error.
+    pub(crate) fn strlen(&mut self, key: &[u8]) -> Result<Option<usize>, Error> {
+        let entry = self.look_up(key, Entries::touch);
+        entry.map(|entry| entry.value().string_len().ok_or(Error::WrongType)).transpose()
+    }
+
+    /// Stores a compressed value as a plain one. A write calls this before it reads one value many times.
+    pub(crate) fn decompress(&mut self, key: &[u8]) {
+        let index = self.index(key);
+        self.locked[index].decompress_key(self.db, key);
+    }
+
     /// Writes the value of a string key, or null if there is none, and returns whether there is one. A key that holds another type
     /// is an error, and nothing is written. A spilled value is loaded, which can fail like [`load_values`](Self::load_values).
     #[inline]

@@ -58,6 +58,13 @@ impl Entries<'_> {
         Some(EntryRef::plain(entry, &mut self.output.plain_copy))
     }
 
+    /// Makes the value of `key` plain, if it is compressed.
+    pub fn decompress_key(&mut self, db: Db, key: &[u8]) {
+        if self.shared.compression.values() > 0 {
+            self.find(db, key).inspect(|index| self.decompress(*index));
+        }
+    }
+
     /// Makes the value in this bucket plain, if it is compressed.
     #[inline]
     pub(crate) fn decompress(&mut self, index: usize) {

@@ -84,7 +84,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let operations = parse(args)?;
     let writes = operations.iter().filter(|it| !matches!(it.action, BitfieldAction::Get));
     let last_bit = writes.map(|it| it.offset + it.integer.bits() - 1).max();
-    let length = cx.string(key)?.map_or(0, <[u8]>::len);
+    cx.decompress(key);
+    let length = cx.strlen(key)?.unwrap_or(0);
     // The string grows even if all operations fail then.
     let grows = last_bit.is_some_and(|bit| bit / 8 >= length);
     if let Some(bit) = last_bit.filter(|_| grows) {

@@ -29,6 +29,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
     let elements = (2..args.len()).map(|at| register_of(args.at(at)));
+    cx.decompress(key);
     let (mut value, expiry, is_new) = match cx.string_and_expiry(key)? {
         Some((value, _)) if sketch::encoding(value)? == Encoding::Dense => {
             reply.integer(add_to_dense(cx, key, elements)?.into());

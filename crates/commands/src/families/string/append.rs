@@ -27,7 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
     let suffix = args.at(2);
-    let old = cx.string(key)?.map(<[u8]>::len);
+    let old = cx.strlen(key)?;
     check_length(old.unwrap_or_default(), suffix.len())?;
     check_growth(cx, old.unwrap_or_default(), old.unwrap_or_default() + suffix.len())?;
     let length = match old {

@@ -17,7 +17,7 @@ pub(crate) fn overwrite(
     offset: usize,
     part: &[u8],
 ) -> Result<usize, Error> {
-    let length = cx.string(key)?.map_or(0, <[u8]>::len);
+    let length = cx.strlen(key)?.unwrap_or(0);
     check_length(offset, part.len())?;
     check_growth(cx, length, offset + part.len())?;
     let cost = cx.string_write_cost(key, length, (offset + part.len()).saturating_sub(length));

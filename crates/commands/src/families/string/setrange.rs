@@ -38,7 +38,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let offset = usize::try_from(offset).map_err(|_| Error::OffsetOutOfRange)?;
 
     let length = match part {
-        [] => cx.string(key)?.map_or(0, <[u8]>::len),
+        [] => cx.strlen(key)?.unwrap_or(0),
         _ => overwrite(cx, key, offset, part)?,
     };
     reply.integer(length as i64);

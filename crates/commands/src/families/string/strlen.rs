@@ -24,6 +24,6 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(cx.string(args.at(1))?.map_or(0, |value| value.len() as i64));
+    reply.integer(cx.strlen(args.at(1))?.unwrap_or(0) as i64);
     Ok(())
 }
