@@ -95,6 +95,8 @@ struct PassProgress {
     saved_bytes: u64,
     /// Whether the pass decompresses the values of unevictable keys.
     decompresses: bool,
+    /// Whether the pass has run under an interim limit from its beginning. Only such a pass shows that nothing more can be saved.
+    is_interim: bool,
     has_skipped: bool,
 }
 
@@ -160,7 +162,6 @@ impl Memory {
         let interim_max = if compresses { interim_max_for(used_bytes) } else { 0 };
         self.compression.interim_max.store(interim_max, Relaxed);
         if compresses {
-            self.compression.due_at_bytes.store(0, Relaxed);
             self.compression.wake.notify_one();
         }
     }
@@ -236,7 +237,9 @@ fn may_compress(memory: &Memory) -> bool {
 
 /// Returns whether the thread should be compressing now.
 fn is_due(memory: &Memory) -> bool {
-    may_compress(memory) && activity_bytes(memory) >= memory.compression.due_at_bytes.load(Relaxed)
+    may_compress(memory)
+        && (memory.max_is_interim()
+            || activity_bytes(memory) >= memory.compression.due_at_bytes.load(Relaxed))
 }
 
 /// Returns the most bytes that compression may save. The plain values must fit twice into the disk of a data directory, as a snapshot
@@ -251,7 +254,10 @@ fn saved_bytes_max(memory: &Memory) -> u64 {
     } else {
         (disk_bytes / 2).saturating_sub(memory.content_bytes())
     };
-    memory.configured_max().saturating_mul(SAVED_FACTOR_MAX).min(for_disk)
+    memory
+        .with_copy_allowance(memory.configured_max())
+        .saturating_mul(SAVED_FACTOR_MAX)
+        .min(for_disk)
 }
 
 impl CompressionWork {
@@ -259,6 +265,8 @@ impl CompressionWork {
     fn step(&mut self, memory: &Memory, pause: impl Fn()) -> bool {
         let compression = &memory.compression;
         let keyspace = memory.slots.keyspace();
+        // This is read first, so that an interim limit which is set meanwhile is not ended below.
+        let is_interim = memory.max_is_interim();
         let compresses = is_due(memory);
         if compression.state.values() == 0 {
             compression.has_unevictable_values.store(false, Relaxed);
@@ -269,7 +277,6 @@ impl CompressionWork {
         }
         if compression.has_policy_changed.swap(false, SeqCst) && compression.state.values() > 0 {
             compression.has_unevictable_values.store(true, Relaxed);
-            self.compressor.restart();
             self.pass = None;
             self.retry_at_ms = 0;
         }
@@ -286,21 +293,26 @@ impl CompressionWork {
                 .saturating_sub(memory.counted_bytes()),
             false => 0,
         };
-        if !compresses {
+        if is_interim && !compresses {
             compression.interim_max.store(0, Relaxed);
         }
+        let is_interim = is_interim && compresses;
+        // A pass begins anew when its purpose changes, because it must visit all slots for the new purpose.
+        let is_outdated = |pass: &mut PassProgress| {
+            (pass.decompresses, pass.is_interim) != (decompresses, is_interim)
+        };
+        self.pass.take_if(is_outdated);
         if !compresses && room_bytes == 0 {
             return false;
         }
-        if decompresses && self.pass.take_if(|pass| !pass.decompresses).is_some() {
-            self.compressor.restart();
-        }
         let pass = self.pass.get_or_insert_with(|| {
+            self.compressor.restart();
             compression.due_at_bytes.store(0, Relaxed);
             PassProgress {
                 began_at_bytes: activity_bytes(memory),
                 saved_bytes: 0,
                 decompresses,
+                is_interim,
                 has_skipped: false,
             }
         });
@@ -348,7 +360,7 @@ impl CompressionWork {
             pass.began_at_bytes + interval_bytes
         };
         compression.due_at_bytes.store(due_at_bytes, Relaxed);
-        if due_at_bytes > 0 {
+        if pass.is_interim && due_at_bytes > 0 {
             compression.interim_max.store(0, Relaxed);
         }
     }

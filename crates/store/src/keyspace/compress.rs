@@ -322,7 +322,7 @@ struct RoundWork {
 }
 
 impl<S> Keyspace<S> {
-    /// Returns whether some of the first thousand entries look worth compressing. Waits for no slot.
+    /// Returns whether some of the first thousand entries look worth compressing, or may be. Waits for no slot.
     pub fn has_compressible_values(&self) -> bool {
         let mut position = WalkPosition::default();
         let mut entries = 0;
@@ -332,6 +332,8 @@ impl<S> Keyspace<S> {
             && let Some(slot) = position.slot(self)
         {
             let mut guard = self.try_lock(slot).filter(|guard| !guard.is_checked_out());
+            // An unsharded database may hold all keys, and is often locked.
+            is_found = guard.is_none() && slot.database().is_some();
             match guard.as_mut().map(SlotGuard::entries).filter(has_evictable_keys) {
                 None => position.skip_slot(),
                 Some(slot) => position.advance(&slot, |_, entry| {
