@@ -204,3 +204,29 @@ fn a_node_that_spills_compresses_first_and_then_spills_compressed_values() {
     assert!(info(port, "compression_usec") > 0 && info(port, "spill_values") > 0);
     assert_eq!(count_checked(port), KEYS);
 }
+
+#[test]
+fn a_node_that_has_missed_a_stricter_policy_keeps_its_keys_within_its_limit() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, SMALL_MEMORY]);
+    let port = cluster.ports()[0];
+    fill(&cluster, "");
+    assert_eq!(call(&mut Client::connect(port), "SAVE"), Value::ok());
+    cluster.take_node(port).kill();
+    let other = cluster.add_node();
+    assert_eq!(
+        call(&mut Client::connect(other), "CONFIG SET maxmemory-policy noeviction"),
+        Value::ok()
+    );
+    cluster.take_node(other).kill();
+    cluster.start_node(port);
+    wait::until("the node warns", WITHIN, || cluster.node(port).log().contains("stay compressed"));
+    wait::until("the node serves", WITHIN, || {
+        call(&mut Client::connect(port), "DBSIZE") == Value::Integer(KEYS as i64)
+    });
+    let client = &mut Client::connect(port);
+    pipeline(client, 0..KEYS, |it| format!("RENAME k{it} {{k{it}}}"));
+    assert!(info(port, "used_memory_dataset") < MAXMEMORY_BYTES + MAXMEMORY_BYTES / 50);
+    assert_eq!(call(client, "CONFIG SET maxmemory 64mb"), Value::ok());
+    wait::until("all values are plain", WITHIN, || info(port, "compressed_values") == 0);
+    assert_eq!(count_keys(port, 0), KEYS);
+}

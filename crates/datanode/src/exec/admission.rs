@@ -266,7 +266,6 @@ fn make_room(
     slots: &[Slot],
 ) -> Result<bool, Refusal> {
     let node = invocation.node;
-    // Such a command is never refused. A value that it decompresses is evictable, so there is room unless that value is gone.
     let may_only_decompress = call.spec.flags.contains(Flags::MAY_DECOMPRESS);
     if may_only_decompress && node.memory.compression.state.values() == 0 {
         return Ok(false);
@@ -290,8 +289,11 @@ fn make_room(
     }
     let is_full =
         !fits || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind());
+    // If only evictable values are compressed, a node that can evict nothing has nothing to decompress either.
+    let is_harmless =
+        may_only_decompress && (fits || !node.memory.compression.has_unevictable_values());
     // Scripts and transactions decide by their own commands and flags, before their first write.
-    if is_full && !call.spec.runs_other_commands() && !call.is_blocked && !may_only_decompress {
+    if is_full && !call.spec.runs_other_commands() && !call.is_blocked && !is_harmless {
         node.stats.refusals.add("OOM", 1);
         return Err(Refusal::OutOfMemory(OomAdvice::new(node, call.db)));
     }

@@ -130,13 +130,20 @@ impl<'a> ImportCapacity<'a> {
     pub(crate) fn slot_size(&self, slot: Slot, figures: &SlotStats) -> SlotSize {
         let bytes = self.slot_bytes(slot, figures);
         let is_database = figures.keys > 0 && Db::is_unsharded_slot(slot);
-        let evictable_bytes = if is_database { figures.content_bytes - bytes } else { 0 };
+        let evictable_bytes =
+            if is_database { figures.content_bytes.saturating_sub(bytes) } else { 0 };
         SlotSize { slot, bytes, evictable_bytes }
     }
 
     /// Returns approximately the bytes of a slot's unevictable keys.
     fn slot_bytes(&self, slot: Slot, figures: &SlotStats) -> u64 {
-        self.unevictable_plain_bytes(slot, figures).min(figures.content_bytes)
+        let bytes = self.unevictable_plain_bytes(slot, figures);
+        // Another node would store these values plain.
+        if self.memory.compression.has_unevictable_values() {
+            bytes
+        } else {
+            bytes.min(figures.content_bytes)
+        }
     }
 
     /// Returns approximately the bytes that a slot's unevictable keys take if no value is compressed.

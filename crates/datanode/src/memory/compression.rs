@@ -85,6 +85,8 @@ struct CompressionWork {
     futile_passes: u32,
     /// Whether a value was compressed with the compressor's present dictionaries.
     has_compressed: bool,
+    /// Whether the log says that the values of unevictable keys do not fit.
+    has_warned: bool,
     /// No pass begins before this boot time in milliseconds only to decompress values.
     retry_at_ms: u64,
 }
@@ -116,6 +118,11 @@ impl Compression {
             cpu_micros: AtomicU64::new(0),
             wake: Notify::new(),
         }
+    }
+
+    /// Returns whether keys that a new policy has made unevictable may still have compressed values.
+    pub(crate) fn has_unevictable_values(&self) -> bool {
+        self.has_unevictable_values.load(Relaxed)
     }
 
     /// Returns the figures for the heartbeat; `None` if the node has never compressed a value.
@@ -174,7 +181,7 @@ impl Memory {
             0 => state.dictionaries() > 0,
             _ => {
                 self.compression.has_policy_changed.load(Relaxed)
-                    || self.compression.has_unevictable_values.load(Relaxed)
+                    || self.compression.has_unevictable_values()
             }
         };
         if has_cleanup
@@ -260,6 +267,12 @@ fn saved_bytes_max(memory: &Memory) -> u64 {
         .min(for_disk)
 }
 
+/// Returns whether neither eviction nor spilling can make room. May lock all slots, one after another.
+fn is_full_of_unevictable_keys(memory: &Memory) -> bool {
+    let capacity = ImportCapacity::of(memory);
+    capacity.used_bytes() >= capacity.limit_bytes(0)
+}
+
 impl CompressionWork {
     /// Runs one round of a pass, if there is work. Returns false if there is none.
     fn step(&mut self, memory: &Memory, pause: impl Fn()) -> bool {
@@ -282,10 +295,7 @@ impl CompressionWork {
         }
         let decompresses = match &self.pass {
             Some(pass) if pass.decompresses => true,
-            _ => {
-                compression.has_unevictable_values.load(Relaxed)
-                    && clock::boot_millis() >= self.retry_at_ms
-            }
+            _ => compression.has_unevictable_values() && clock::boot_millis() >= self.retry_at_ms,
         };
         let room_bytes = match decompresses {
             true => ImportCapacity::of(memory)
@@ -293,6 +303,16 @@ impl CompressionWork {
                 .saturating_sub(memory.counted_bytes()),
             false => 0,
         };
+        if decompresses
+            && room_bytes == 0
+            && !self.has_warned
+            && is_full_of_unevictable_keys(memory)
+        {
+            self.has_warned = true;
+            tracing::warn!(
+                "keys that cannot be evicted stay compressed, because their plain values do not fit into maxmemory; raise maxmemory or delete keys before you restart or drain this node"
+            );
+        }
         if is_interim && !compresses {
             compression.interim_max.store(0, Relaxed);
         }
@@ -425,7 +445,7 @@ pub(super) async fn until_room_for_import(memory: &Memory, bytes: u64) {
 /// The keys that new settings make unevictable do not fit into a node once their values are decompressed.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "keys that cannot be evicted are not compressed, so they would take {needed_mb} MB on {node}, which has room for {limit_mb} MB; raise maxmemory or delete keys first"
+    "keys that cannot be evicted are not compressed, so they would take {needed_mb} MB on {node}, which has room for {limit_mb} MB; delete keys first, or raise maxmemory as far as the machine allows"
 )]
 pub(crate) struct DecompressionTooLarge {
     node: String,
