@@ -6,7 +6,7 @@
 //! large:      [LARGE  u16][tag][LargeEntry { key, value .. }]    the value has an allocation of its own, which may grow
 //! ```
 //!
-//! Every block has an even address. The pointer to a compressed block has its lowest bit set.
+//! The address of a block is a multiple of four, so its two lowest bits are free for the marks [`COMPRESSED`] and [`INCOMPRESSIBLE`].
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -27,13 +27,15 @@ const LARGE: u16 = u16::MAX;
 pub(super) const BLOCK_BYTES_MAX: usize = LARGE as usize - 1;
 /// The bit that marks the pointer to a compressed block.
 const COMPRESSED: u8 = 1;
+/// The bit that marks the pointer to a block whose string did not shrink. It is only a hint, which a clone or a change drops.
+const INCOMPRESSIBLE: u8 = 2;
 
 /// Bytes of an address that the table keeps. User-space addresses fit in 47 bits unless a program asks for more.
 const ADDRESS_BYTES: usize = 6;
 const _: () = assert!(usize::BITS == 64, "six bytes are kept of the eight that an address has");
 
 /// The first eight bytes of every block.
-#[repr(C)]
+#[repr(C, align(4))]
 struct BlockHeader {
     length: u16,
     tag: EntryTag,
@@ -48,7 +50,7 @@ pub(crate) struct EntryTag {
     pub(crate) access: AccessStats,
 }
 
-const _: () = assert!(size_of::<BlockHeader>() == 8 && align_of::<BlockHeader>() == 2);
+const _: () = assert!(size_of::<BlockHeader>() == 8 && align_of::<BlockHeader>() == 4);
 
 #[repr(C)]
 struct LargeBlock {
@@ -186,8 +188,8 @@ impl EntryBlock {
     #[inline]
     fn head(&self) -> *mut BlockHeader {
         let [a, b, c, d, e, f] = self.address;
-        // A `BlockHeader` has an even address, so the mark is no part of it.
-        let a = a & !COMPRESSED;
+        // A `BlockHeader` is aligned to four bytes, so the marks are no part of its address.
+        let a = a & !(COMPRESSED | INCOMPRESSIBLE);
         // `at` has checked that the two missing bytes are zero, and has exposed the provenance.
         std::ptr::with_exposed_provenance_mut(usize::from_le_bytes([a, b, c, d, e, f, 0, 0]))
     }
@@ -196,6 +198,14 @@ impl EntryBlock {
     #[inline]
     pub(super) fn is_compressed(&self) -> bool {
         self.address[0] & COMPRESSED != 0
+    }
+
+    pub(super) fn is_incompressible(&self) -> bool {
+        self.address[0] & INCOMPRESSIBLE != 0
+    }
+
+    pub(super) fn mark_incompressible(&mut self) {
+        self.address[0] |= INCOMPRESSIBLE;
     }
 
     /// Returns what a compressed block knows about its value.
@@ -238,6 +248,9 @@ impl EntryBlock {
 
     #[inline]
     pub(crate) fn view_mut(&mut self) -> BlockView<&mut [u8], &mut LargeEntry> {
+        if self.is_incompressible() {
+            self.address[0] &= !INCOMPRESSIBLE;
+        }
         match self.length() {
             // SAFETY: the mark says that the pointer came from `large`; `&mut self` is the only way to what it owns.
             None => BlockView::Large(unsafe { &mut (*self.head().cast::<LargeBlock>()).large }),

@@ -313,6 +313,16 @@ impl Entry {
         self.0.is_compressed()
     }
 
+    /// Returns whether compression has gained too little on this value.
+    pub(crate) fn is_incompressible(&self) -> bool {
+        self.0.is_incompressible()
+    }
+
+    /// Notes that compression gains too little on this value, until the value changes.
+    pub(crate) fn mark_incompressible(&mut self) {
+        self.0.mark_incompressible();
+    }
+
     /// Returns the value if it is compressed.
     #[inline]
     pub(crate) fn compressed_string(&self) -> Option<CompressedString<'_>> {

@@ -151,6 +151,7 @@ impl Compressor {
         let mut work = RoundWork::default();
         while work.entries < ENTRIES_PER_ROUND && work.string_bytes < STRING_BYTES_PER_STEP {
             let Some(slot) = position.slot(keyspace) else {
+                self.dictionaries.is_new = false;
                 return CompressionResult { has_ended: true, ..result };
             };
             let Some(mut guard) = lock(slot) else {
@@ -267,6 +268,7 @@ impl Compressor {
                     work.has_skipped = true;
                 }
             } else if goal.compresses
+                && (self.dictionaries.is_new || !entry.is_incompressible())
                 // Equally cold entries of a memory region are compressed together, so that whole pages become free.
                 && self.threshold.evicts(rank, noise(entry, 0) >> 32)
                 && let Some(string) = candidate(view, entry)

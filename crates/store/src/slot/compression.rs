@@ -84,7 +84,7 @@ impl Entries<'_> {
     }
 
     /// Replaces the value of a key with `frame`, which was made from the string of `original` while the slot was unlocked. Changes
-    /// nothing if the key has another value by now, or if too little is gained. Returns the saved bytes.
+    /// nothing if the key has another value by now, and only marks the entry if too little is gained. Returns the saved bytes.
     pub(crate) fn store_frame(
         &mut self,
         original: &Entry,
@@ -95,10 +95,13 @@ impl Entries<'_> {
         let index = self.find(original.db(), original.key())?;
         let entry = self.tables.get(index)?;
         let string = self.compressible(entry).filter(|string| *string == original.string())?;
-        let compressed = Entry::compressed(entry.header(), frame, string.len(), dictionary)?;
-        if compressed.saved_bytes() < compressed.plain_bytes() / SAVED_SHARE_MIN {
+        let compressed = Entry::compressed(entry.header(), frame, string.len(), dictionary);
+        let Some(compressed) =
+            compressed.filter(|it| it.saved_bytes() >= it.plain_bytes() / SAVED_SHARE_MIN)
+        else {
+            self.tables.get_mut(index)?.mark_incompressible();
             return None;
-        }
+        };
         let saved_bytes = entry.allocated_bytes().saturating_sub(compressed.allocated_bytes());
         if self.shared.is_copy_target(entry.db()) {
             self.shared.copy_bytes.fetch_sub(saved_bytes.cast_signed(), Relaxed);

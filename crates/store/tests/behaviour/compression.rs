@@ -318,3 +318,25 @@ fn the_plain_copy_of_a_compressed_value_cannot_outlive_the_read() {
     assert!(entries.get(NOW, db(0), &key(0)).unwrap().shared_value().is_none());
     assert_eq!(read(&mut entries, &key(0)), value);
 }
+
+#[test]
+fn a_value_that_does_not_shrink_is_tried_again_only_after_it_has_changed() {
+    let (keyspace, state) = compressing(EvictableKeys::All);
+    // The middle of these values does not look random.
+    let noise = |number: usize| (0..200).flat_map(move |it| mixed(200 * number + it).to_be_bytes());
+    for number in 0..KEYS {
+        let value: Vec<u8> =
+            noise(2 * number).chain([0; 100]).chain(noise(2 * number + 1)).collect();
+        keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(number), &value, None);
+    }
+    fill(&keyspace, 0, 0..0, None);
+    let compressor = &mut Compressor::default();
+    let mut count_rounds = || {
+        let round =
+            || compressor.round(&keyspace, NOW, |slot| keyspace.try_lock(slot), || {}, COMPRESS);
+        std::iter::repeat_with(round).take_while(|round| !round.has_ended).count()
+    };
+    assert!(count_rounds() > 10);
+    keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(0), &[b'v'; 3300], None);
+    assert_eq!((count_rounds(), state.values()), (0, 1));
+}

@@ -75,6 +75,8 @@ pub(super) struct Dictionaries {
     trained: Option<(UnixMillis, f64)>,
     /// The memory that compression has freed since the latest training, in bytes.
     pub(super) saved_bytes: u64,
+    /// Whether no pass has ended since the dictionary was replaced. Values that did not shrink before are then tried again.
+    pub(super) is_new: bool,
 }
 
 impl Dictionaries {
@@ -125,6 +127,7 @@ impl Dictionaries {
         if new_ratio >= ratio * RATIO_CHANGE_MIN {
             self.trained = Some((now, new_ratio));
             self.earlier.push(Arc::downgrade(&std::mem::replace(encoder, challenger).dictionary));
+            self.is_new = true;
             self.retire_surplus();
         }
     }
