@@ -16,7 +16,7 @@ use crate::entry::{Entry, EvictableKeys};
 use crate::keyspace::Keyspace;
 use crate::keyspace::evict::{coldness_of_rank, noise, rank_of_coldness};
 use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
-use crate::primitives::{DbKind, UnixMillis};
+use crate::primitives::{Db, DbKind, UnixMillis};
 use crate::slot::{Entries, SlotGuard};
 use crate::table::tables::{index_of, parts_of};
 use crate::table::{bucket, prefetch};
@@ -185,29 +185,46 @@ impl Compressor {
         lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
         pause: impl Fn(),
     ) {
-        let mut position = WalkPosition::default();
+        let evicts =
+            |kind: &DbKind| keyspace.shared.compression.evictable(*kind) != EvictableKeys::None;
+        let total_bytes: u64 =
+            DbKind::ALL.into_iter().filter(evicts).map(|kind| keyspace.used_bytes_of(kind)).sum();
         let mut samples = Samples::default();
         let mut entries = 0;
-        while entries < if samples.is_full() { SURVEYED_ENTRIES } else { 8 * SURVEYED_ENTRIES }
-            && let Some(slot) = position.slot(keyspace)
-        {
-            let Some(mut guard) = lock(slot) else {
-                position.skip_slot();
-                continue;
-            };
-            let slot = guard.entries();
-            if has_evictable_keys(&slot) {
-                position.advance(&slot, |_, entry| {
+        // The part of the survey that may be done at the end of the present slot.
+        let mut share = 0.0;
+        // Each unsharded database has its own kind of values, and gets a share by its size. Any of the other slots can provide the rest.
+        let databases = DbKind::Unsharded.databases().filter_map(Db::slot);
+        let others =
+            Slot::all().filter(|slot| keyspace.may_hold(*slot, false) && slot.database().is_none());
+        for slot in databases.chain(others) {
+            let mut position = WalkPosition { slot: slot.index(), bucket: 0 };
+            while position.slot == slot.index()
+                && let Some(mut guard) = lock(slot)
+                && let locked = guard.entries()
+                && has_evictable_keys(&locked)
+            {
+                if position.bucket == 0 {
+                    let size = locked.used_bytes() as f64 / total_bytes as f64;
+                    share = slot.database().map_or(1.0, |_| f64::min(share + size, 1.0));
+                }
+                position.advance(&locked, |_, entry| {
                     entries += 1;
-                    self.count(&slot, entry, now);
-                    candidate(&slot, entry).inspect(|string| samples.add(string));
+                    self.count(&locked, entry, now);
+                    if samples.fullness() < share {
+                        candidate(&locked, entry).inspect(|string| samples.add(string));
+                    }
                     ControlFlow::Continue(())
                 });
-            } else {
-                position.skip_slot();
+                drop(guard);
+                pause();
+                if survey_progress(entries, &samples) >= share {
+                    break;
+                }
             }
-            drop(guard);
-            pause();
+            if survey_progress(entries, &samples) >= 1.0 {
+                break;
+            }
         }
         self.adjust_threshold(keyspace);
         self.dictionaries.choose(
@@ -347,6 +364,12 @@ impl<S> Keyspace<S> {
         }
         is_found
     }
+}
+
+/// Returns which part of a survey is done after it has seen this many entries. The survey is complete at 1.
+fn survey_progress(entries: usize, samples: &Samples) -> f64 {
+    let seen = entries as f64 / SURVEYED_ENTRIES as f64;
+    samples.fullness().clamp(seen / 8.0, seen)
 }
 
 /// Returns whether a slot has a key that may be evicted. Looks at no entry.

@@ -340,3 +340,18 @@ fn a_value_that_does_not_shrink_is_tried_again_only_after_it_has_changed() {
     keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(0), &[b'v'; 3300], None);
     assert_eq!((count_rounds(), state.values()), (0, 1));
 }
+
+#[test]
+fn every_unsharded_database_shapes_the_dictionary() {
+    let (keyspace, state) = compressing(EvictableKeys::None);
+    state.set_evictable(DbKind::Unsharded, EvictableKeys::All);
+    let databases = || DbKind::Unsharded.databases().take(2);
+    for (format, db) in databases().enumerate() {
+        let mut guard = keyspace.lock(db.slot().unwrap());
+        (0..5 * KEYS)
+            .for_each(|it| guard.entries().put(WRITTEN, db, &key(it), &record(format, it), None));
+    }
+    pass(&mut Compressor::default(), &keyspace, NOW, COMPRESS);
+    // Without its own field names in the dictionary, a record saves less than 200 bytes.
+    assert!(state.saved_bytes() > 288 * state.values(), "{state:?}");
+}

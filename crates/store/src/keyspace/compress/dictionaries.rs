@@ -39,15 +39,12 @@ pub(super) struct Samples {
 }
 
 impl Samples {
-    pub(super) fn is_full(&self) -> bool {
-        self.training.len() >= SAMPLES_BYTES_MAX
+    /// Returns which part of the wanted samples has been collected. There are enough at 1.
+    pub(super) fn fullness(&self) -> f64 {
+        self.training.len() as f64 / SAMPLES_BYTES_MAX as f64
     }
 
-    /// Adds a string, unless there are enough.
     pub(super) fn add(&mut self, string: &[u8]) {
-        if self.is_full() {
-            return;
-        }
         let sample = &string[..string.len().min(SAMPLE_BYTES_MAX)];
         if (self.training_lengths.len() + self.tests.len()).is_multiple_of(TEST_INTERVAL) {
             self.tests.push(sample.to_vec());
