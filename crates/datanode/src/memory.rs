@@ -15,6 +15,7 @@ mod background;
 pub(crate) mod capacity;
 pub(crate) mod compression;
 pub(crate) mod database_sizes;
+mod eviction;
 mod expiry;
 mod headroom;
 pub(crate) mod largest_keys;
@@ -31,15 +32,10 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use annulet_cluster::message::UnevictableMemory;
-use annulet_cluster::mutant::{self, Mutant};
-use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
 use annulet_commands::CommandLimits;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
-use annulet_ring::Slot;
-use annulet_store::{
-    Db, DbKind, DetachedEntries, EvictionGoal, EvictionResult, EvictionRule, Evictor, UnixMillis,
-};
+use annulet_store::{Db, DbKind, DetachedEntries, Evictor};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -52,17 +48,14 @@ use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::durability::Durability;
 use crate::pubsub::PubSub;
-use crate::pubsub::pending_messages::PendingMessagesGuard;
 use crate::state::buffer_budget::{BudgetInputs, BufferBudget, BufferClass};
 use crate::state::clients::Clients;
 use crate::state::memory_levels::{self as levels, MemoryLevel};
 use crate::state::settings::NodeSettings;
 use crate::state::slots::LocalSlots;
-use crate::state::slots::SlotLock;
-use crate::state::stats;
 use crate::state::stats::Stats;
 use crate::state::topology::LocalTopology;
-use crate::util::lazy_free::{LazyFree, free_here};
+use crate::util::lazy_free::LazyFree;
 
 /// How often the background thread checks for free memory, if nothing wakes it before.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -70,12 +63,8 @@ const INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the background thread evicts before its other tasks run, in milliseconds. That includes its pauses for the workers.
 const TIME_SLICE_MS: u64 = 7;
-/// A write that has evicted for this long runs even if no memory is free, in milliseconds.
-const EVICTING_WRITE_MS: u64 = 250;
 /// The reply to a read may take this many bytes, however low the limit is.
 const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
-/// The most that one round of eviction frees, in bytes.
-const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 /// Under a lower limit even an empty node is full, as a Redis is. Tools set such a limit to provoke `-OOM`.
 const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 
@@ -430,166 +419,6 @@ impl Memory {
         let usage = MemoryUsage::of(self);
         !is_always_full(usage.max)
             && usage.excess_bytes(db.kind(), self.limit_for(db, request, usage)) == 0
-    }
-
-    /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
-    /// locked slot.
-    #[cold]
-    pub(crate) fn evict_to_fit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        let kind = db.kind();
-        self.note_shortage();
-        self.has_run_short.store(true, Relaxed);
-        let mut has_retried = false;
-        let started_ms = clock::boot_millis();
-        loop {
-            // One measurement for all decisions: writes of other threads in between must not cause a refusal.
-            let usage = MemoryUsage::for_eviction(self);
-            if usage.max == 0 {
-                // The limit was removed after the command had checked it.
-                return true;
-            }
-            if is_always_full(usage.max) {
-                return false;
-            }
-            let max = self.limit_for(db, request, usage);
-            // Evictions may have made room on the disk. Then the next write waits for the spiller.
-            if usage.excess_bytes(kind, max) == 0
-                || spill::is_active(self)
-                || clock::boot_millis() >= started_ms + EVICTING_WRITE_MS
-            {
-                return true;
-            }
-            if !self.evict(usage, max) {
-                let evicts_later = DbKind::ALL.into_iter().any(|kind| {
-                    usage.evicts(kind)
-                        && usage.excess_bytes(kind, max) > 0
-                        && self.evictions[kind as usize].has_skipped.load(Relaxed)
-                });
-                let max = if evicts_later { levels::OVERDRAFT.of(max) } else { max };
-                // Memory that is resident but unused does not count: no client could free it.
-                let fits = |usage| MemoryUsage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
-                if fits(usage) || fits(MemoryUsage::of(self)) {
-                    return true;
-                }
-                if !evicts_later || std::mem::replace(&mut has_retried, true) {
-                    // A command whose own database is busy does not run now: it waits, and is checked again.
-                    return evicts_later
-                        && db.slot().is_some_and(|slot| self.slots.busy.await_slot(slot));
-                }
-                // The slots that were skipped may be free by now.
-                self.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));
-            }
-        }
-    }
-
-    /// Returns whether more keys can be evicted as soon as their read leases have been recalled.
-    pub(crate) fn awaits_recalls(&self) -> bool {
-        self.evictions.iter().any(|it| clock::boot_millis() < it.leased_until_ms.load(Relaxed))
-    }
-
-    /// Evicts some entries towards a limit of `target` bytes, from the larger kind of database if possible. False: no key has to be
-    /// evicted, or none can be.
-    fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
-        let evict = |kind, target| {
-            let measure = || MemoryUsage::for_eviction(self).excess_bytes(kind, target);
-            self.evict_from(kind, usage.policy(kind), usage.excess_bytes(kind, target), measure)
-        };
-        if usage.unsharded <= usage.sharded {
-            return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
-        }
-        if evict(DbKind::Unsharded, target) {
-            return true;
-        }
-        // The cache does not pay for a database that is only busy, until the overdraft is used up.
-        let is_busy = usage.evicts(DbKind::Unsharded)
-            && self.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
-        let max = usage.max;
-        evict(DbKind::Sharded, if is_busy { levels::OVERDRAFT.of(max) } else { target })
-    }
-
-    /// Removes some expired keys, or else runs one round of eviction in a kind of database that should lose `bytes`. False: none of its keys has
-    /// to be evicted, or none can be. `measure` returns the present value of `bytes`.
-    fn evict_from(
-        &self,
-        kind: DbKind,
-        policy: EvictionPolicy,
-        bytes: u64,
-        measure: impl Fn() -> u64,
-    ) -> bool {
-        if bytes == 0 {
-            return false;
-        }
-        if self.reclaim_expired().is_some() {
-            return true;
-        }
-        // Another thread may have removed expired keys since `bytes` was measured.
-        let bytes = bytes.min(measure());
-        if bytes == 0 {
-            return true;
-        }
-        let eviction = &self.evictions[kind as usize];
-        let Some(rule) = policy.rule() else { return false };
-        self.has_run_short.store(true, Relaxed);
-        let volatile_only = rule.volatile_only && !mutant::is(Mutant::M39);
-        let rule =
-            EvictionRule { volatile_only, skips_spilled: spill::is_unwritable(self), ..rule };
-        if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
-            return false;
-        }
-        // Waits for short commands only, which never take the evictor's lock while they hold a slot.
-        let lock = |slot| self.slots.lock(slot).filter(|guard| guard.companion().may_write());
-        let mut evictor = eviction.evictor.lock();
-        let _pending = self.mark_evictions_pending();
-        let round = self.select_and_evict(&mut evictor, rule, bytes, lock);
-        // To find nothing takes long: all slots are examined.
-        let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
-        eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
-        eviction.has_skipped.store(round.has_skipped, Relaxed);
-        let leased_until_ms = if round.are_all_pinned {
-            clock::boot_millis() + READ_LEASE_GRACE_PERIOD_MS
-        } else {
-            0
-        };
-        eviction.leased_until_ms.store(leased_until_ms, Relaxed);
-        drop(evictor);
-        let is_exhausted = round.is_exhausted;
-        self.dispose_of_evicted(round);
-        !is_exhausted
-    }
-
-    /// Lets an evictor remove up to `bytes` from the slots that `lock` returns.
-    fn select_and_evict<'n>(
-        &'n self,
-        evictor: &mut Evictor,
-        rule: EvictionRule,
-        bytes: u64,
-        lock: impl Fn(Slot) -> Option<SlotLock<'n>>,
-    ) -> EvictionResult {
-        let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: self.samples() };
-        let leases = &self.slots.read_leases;
-        let now = UnixMillis(clock::unix_millis());
-        let round =
-            evictor.round_except(self.slots.keyspace(), rule, now, lock, goal, |slot, key| {
-                leases.is_leased(slot, key)
-            });
-        // Keys in near caches are hot, so they are evicted last. Their leases may have ended by themselves just now.
-        if round.are_all_pinned && !leases.recall_slots(Slot::all()) {
-            self.slots.leases_ended();
-        }
-        round
-    }
-
-    /// Marks the events of evictions as pending until they are published: their records are sealed before they are known.
-    fn mark_evictions_pending(&self) -> Option<PendingMessagesGuard> {
-        self.pubsub.key_events.has_evictions().then(|| self.pubsub.pending_guard())
-    }
-
-    /// Counts and frees evicted entries, and publishes their events.
-    fn dispose_of_evicted(&self, round: EvictionResult) {
-        stats::add(&self.evicted, round.garbage.len() as u64);
-        stats::add(&self.evicted_bytes, round.bytes);
-        self.pubsub.publish_evicted(round.garbage.evicted());
-        free_here(vec![round.garbage]);
     }
 }
 
