@@ -368,6 +368,8 @@ async fn serve(
     {
         config.maxmemory = limits[index].to_string();
         config.maxmemory_policy = policy.to_owned();
+        // The values that fill the nodes shrink to almost nothing, so a node that compresses begins to evict much later.
+        config.compression = world.seed.is_multiple_of(2);
     }
     if world.has_near_cache {
         config.near_cache_size = 1 << 20;

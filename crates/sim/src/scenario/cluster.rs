@@ -37,9 +37,9 @@ pub(super) fn start<const NODES: usize>() -> [Node; NODES] {
     with().start()
 }
 
-/// Begins the options of a cluster.
+/// Begins the options of a cluster. Its DataNodes do not compress, so that repeated bytes can fill them.
 pub(super) fn with() -> ClusterBuilder {
-    ClusterBuilder::default()
+    ClusterBuilder::default().setting("compression", "no")
 }
 
 impl ClusterBuilder {

@@ -36,6 +36,9 @@ pub(crate) const SHARDED_DATABASES: &str = "ANNULET_NAMENODE__SHARDED_DATABASES"
 pub(crate) const DATA_DIRS: Variable = ("DATA_DIRS", "yes");
 /// Each DataNode has a Sentinel port, at the distance [`SENTINEL`]. Only the tests read this variable.
 pub(crate) const SENTINEL_PORTS: Variable = ("SENTINEL_PORTS", "yes");
+/// The DataNodes compress as they do by default. Without this variable they do not, so that repeated bytes can fill a node.
+/// Only the tests read this variable.
+pub(crate) const COMPRESSION: Variable = ("COMPRESSION", "yes");
 /// The size of a spill file. With it, each DataNode has the spill directory `node-PORT`.
 pub(crate) const SPILL_MAX: &str = "ANNULET_DATANODE__SPILL_MAX";
 
@@ -112,19 +115,15 @@ impl Cluster {
         ca.issue("client", "client", 2100);
         let bootstrap = nodes.to_string();
         let namenode = start_namenode(&directory, block.base, &bootstrap, secret, variables);
+        let mut variables = variables.to_vec();
+        if !variables.contains(&COMPRESSION) {
+            variables.push(("ANNULET_DATANODE__COMPRESSION", "no"));
+        }
         let last_port = block.base;
         let started = BTreeMap::new();
-        let mut cluster = Self {
-            nodes: started,
-            namenode,
-            last_port,
-            directory,
-            block,
-            secret,
-            variables: variables.to_vec(),
-            ca,
-        };
-        if variables.contains(&TLS[0]) {
+        let mut cluster =
+            Self { nodes: started, namenode, last_port, directory, block, secret, variables, ca };
+        if cluster.variables.contains(&TLS[0]) {
             cluster.connect_with_tls();
         }
         wait_open(&mut cluster.namenode, cluster.block.base);
