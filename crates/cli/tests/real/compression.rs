@@ -4,7 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::database_modes::{call, count_keys};
-use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
+use crate::support::cluster::{
+    COMPRESSION, DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text,
+};
 use crate::support::{Client, Cluster, Value, wait};
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -72,7 +74,7 @@ fn count_checked(port: u16) -> usize {
 
 #[test]
 fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drain() {
-    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, DATA_DIRS]);
+    let mut cluster = Cluster::start_with(2, &[COMPRESSION, ONE_REPLICA, DATA_DIRS]);
     let first = cluster.ports()[0];
     // A node that restarts has to find this limit in its data directory.
     assert_eq!(
@@ -90,6 +92,7 @@ fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drai
     cluster.take_node(first).kill();
     assert_eq!(count_checked(third), KEYS);
     cluster.start_node(first);
+    wait::until("the node has returned", WITHIN, || cluster.shares().get(&first) > Some(&0));
     cluster.wait_until_loaded();
     assert!(cluster.annulet(&["drain", &address(first)]).status.success());
     assert_eq!(count_checked(third), KEYS);
@@ -98,7 +101,7 @@ fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drai
 
 #[test]
 fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary() {
-    let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "0")]);
+    let cluster = Cluster::start_with(1, &[COMPRESSION, ("ANNULET_DATANODE__MAXMEMORY", "0")]);
     let port = cluster.ports()[0];
     let client = &mut Client::connect(port);
     fill(&cluster, "");
@@ -117,7 +120,7 @@ fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary()
 
 #[test]
 fn a_hot_value_becomes_plain_and_reads_evict_nothing() {
-    let cluster = Cluster::start_with(1, &[SMALL_MEMORY]);
+    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     wait::until("hot keys need no decompression", WITHIN, || {
@@ -130,7 +133,7 @@ fn a_hot_value_becomes_plain_and_reads_evict_nothing() {
 
 #[test]
 fn a_policy_that_evicts_less_is_refused_until_the_plain_values_fit_on_every_node() {
-    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, SMALL_MEMORY]);
+    let mut cluster = Cluster::start_with(2, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
     let [small, large] = cluster.ports()[..] else { unreachable!("two nodes") };
     fill(&cluster, " EX 100000");
     let raise = |port| {
@@ -161,7 +164,7 @@ fn a_policy_that_evicts_less_is_refused_until_the_plain_values_fit_on_every_node
 fn persist_evicts_other_keys_to_make_room_for_the_plain_value() {
     let cluster = Cluster::start_with(
         1,
-        &[SMALL_MEMORY, ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru")],
+        &[COMPRESSION, SMALL_MEMORY, ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru")],
     );
     let port = cluster.ports()[0];
     fill(&cluster, " EX 100000");
@@ -174,7 +177,7 @@ fn persist_evicts_other_keys_to_make_room_for_the_plain_value() {
 
 #[test]
 fn a_switch_keeps_the_gain_if_the_new_mode_evicts_and_is_refused_otherwise() {
-    let cluster = Cluster::start_with(1, &[SMALL_MEMORY]);
+    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     let refused = cluster.annulet(&["unshard", "0", "--yes"]);
@@ -197,17 +200,20 @@ fn a_switch_keeps_the_gain_if_the_new_mode_evicts_and_is_refused_otherwise() {
 
 #[test]
 fn a_node_that_spills_compresses_first_and_then_spills_compressed_values() {
-    let cluster =
-        Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "6mb"), (SPILL_MAX, "1gb")]);
+    let cluster = Cluster::start_with(
+        1,
+        &[COMPRESSION, ("ANNULET_DATANODE__MAXMEMORY", "6mb"), (SPILL_MAX, "1gb")],
+    );
     let port = cluster.ports()[0];
     fill(&cluster, "");
-    assert!(info(port, "compression_usec") > 0 && info(port, "spill_values") > 0);
+    // No client has read a value yet, so only the spiller can have decompressed one.
+    assert!(info(port, "decompressions") > 0 && info(port, "spill_values") > 0);
     assert_eq!(count_checked(port), KEYS);
 }
 
 #[test]
 fn a_node_that_has_missed_a_stricter_policy_keeps_its_keys_within_its_limit() {
-    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, SMALL_MEMORY]);
+    let mut cluster = Cluster::start_with(1, &[COMPRESSION, DATA_DIRS, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     assert_eq!(call(&mut Client::connect(port), "SAVE"), Value::ok());
@@ -225,6 +231,13 @@ fn a_node_that_has_missed_a_stricter_policy_keeps_its_keys_within_its_limit() {
     });
     let client = &mut Client::connect(port);
     pipeline(client, 0..KEYS, |it| format!("RENAME k{it} {{k{it}}}"));
+    pipeline(client, 0..3 * KEYS, |it| match (it % 3, it / 3) {
+        (0, _) => "MULTI".to_owned(),
+        (1, number) => format!("RENAME k{number} {{k{number}}}"),
+        _ => "EXEC".to_owned(),
+    });
+    let script = "return(redis.call('RENAME',KEYS[1],KEYS[2]))";
+    pipeline(client, 0..KEYS, |it| format!("EVAL {script} 2 k{it} {{k{it}}}"));
     assert!(info(port, "used_memory_dataset") < MAXMEMORY_BYTES + MAXMEMORY_BYTES / 50);
     assert_eq!(call(client, "CONFIG SET maxmemory 64mb"), Value::ok());
     wait::until("all values are plain", WITHIN, || info(port, "compressed_values") == 0);

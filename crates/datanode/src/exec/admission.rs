@@ -289,11 +289,13 @@ fn make_room(
     }
     let is_full =
         !fits || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind());
-    // If only evictable values are compressed, a node that can evict nothing has nothing to decompress either.
-    let is_harmless =
-        may_only_decompress && (fits || !node.memory.compression.has_unevictable_values());
+    let refused = if fits { Flags::DENY_OOM } else { node.memory.compression.refused_when_full() };
     // Scripts and transactions decide by their own commands and flags, before their first write.
-    if is_full && !call.spec.runs_other_commands() && !call.is_blocked && !is_harmless {
+    if is_full
+        && call.spec.flags.intersects(refused)
+        && !call.spec.runs_other_commands()
+        && !call.is_blocked
+    {
         node.stats.refusals.add("OOM", 1);
         return Err(Refusal::OutOfMemory(OomAdvice::new(node, call.db)));
     }

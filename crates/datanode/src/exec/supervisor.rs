@@ -184,6 +184,10 @@ impl Supervisor for NodeSupervisor<'_> {
         self.is_out_of_memory
     }
 
+    fn refused_when_full(&self) -> Flags {
+        self.node.memory.compression.refused_when_full()
+    }
+
     fn write_refusal(&self, slots: &[Entries<'_>]) -> Option<Error> {
         let replication = &self.node.durability.replication;
         slots.iter().any(|it| replication.lacks_replicas(it.slot())).then(no_replicas)

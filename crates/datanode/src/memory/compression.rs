@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use annulet_cluster::message::CompressionStats;
+use annulet_commands::Flags;
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{
@@ -125,6 +126,15 @@ impl Compression {
         self.has_unevictable_values.load(Relaxed)
     }
 
+    /// Returns the flags of the commands that the node refuses when it can evict nothing. Such a node normally has no compressed value,
+    /// so the commands that only decompress need no memory.
+    pub(crate) fn refused_when_full(&self) -> Flags {
+        match self.has_unevictable_values() {
+            true => Flags::DENY_OOM.and(Flags::MAY_DECOMPRESS),
+            false => Flags::DENY_OOM,
+        }
+    }
+
     /// Returns the figures for the heartbeat; `None` if the node has never compressed a value.
     pub(crate) fn heartbeat_stats(&self) -> Option<Box<CompressionStats>> {
         (stats::get(&self.freed_bytes) > 0).then(|| {
@@ -218,6 +228,7 @@ impl Memory {
 
 /// Returns the lowest limit under which a node with `used_bytes` neither evicts nor spills, as far as the machine allows.
 fn interim_max_for(used_bytes: u64) -> u64 {
+    // Spilling and the earliest eviction begin at 15/16 of the limit, and 15/14 of the keys is a little more than that needs.
     (used_bytes + used_bytes / 14).min(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
 }
 
@@ -445,7 +456,7 @@ pub(super) async fn until_room_for_import(memory: &Memory, bytes: u64) {
 /// The keys that new settings make unevictable do not fit into a node once their values are decompressed.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "keys that cannot be evicted are not compressed, so they would take {needed_mb} MB on {node}, which has room for {limit_mb} MB; delete keys first, or raise maxmemory as far as the machine allows"
+    "with this setting, compressed values must be decompressed, and the keys would take {needed_mb} MB on {node}, which has room for {limit_mb} MB; delete keys first, or raise maxmemory"
 )]
 pub(crate) struct DecompressionTooLarge {
     node: String,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use annulet_catalogue::Flags;
 use annulet_resp::{Args, Error, Reply};
 use annulet_scripting::LogLevel;
 use annulet_store::{Db, Entries};
@@ -32,6 +33,11 @@ pub trait Supervisor {
     /// Returns whether the node was above its memory limit at the start, and could evict nothing.
     fn is_out_of_memory(&self) -> bool {
         false
+    }
+
+    /// Returns the flags of the commands that a full node refuses.
+    fn refused_when_full(&self) -> Flags {
+        Flags::DENY_OOM
     }
 
     /// Returns the error for all writes to `slots`, if they lack replicas. Called once, at the start.

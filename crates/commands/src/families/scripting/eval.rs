@@ -377,8 +377,8 @@ impl Host for ScriptHost<'_, '_> {
                 self.supervisor.record(spec, args, None, format!("-{refusal}").as_bytes());
                 return Err(refusal);
             }
-            let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
-            if grows && self.cx.nested()?.is_out_of_memory() {
+            let is_full = !self.allows_oom && self.cx.nested()?.is_out_of_memory();
+            if is_full && spec.flags.intersects(self.supervisor.refused_when_full()) {
                 self.supervisor.record(spec, args, None, b"-OOM command not allowed");
                 return Err(Error::OutOfMemory);
             }

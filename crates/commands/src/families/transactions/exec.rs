@@ -129,7 +129,7 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
     };
     let source = ScriptSource::of(spec, args.as_args());
     let script = find_script(cx.nested()?.supervisor, spec, args.as_args());
-    let grows = grows(spec, script.as_deref());
+    let grows = grows(spec, script.as_deref(), cx.nested()?.supervisor.refused_when_full());
     if grows && cx.nested()?.is_out_of_memory() {
         return Err(exec_abort(&Error::OutOfMemory));
     }
@@ -147,11 +147,11 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
 
 /// Returns whether a full node refuses a transaction that contains this request. A script that `scripts` lacks does not count.
 pub fn needs_memory(scripts: &ScriptCache, spec: &Spec, args: Args<'_>) -> bool {
-    grows(spec, find_script(scripts, spec, args).as_deref())
+    grows(spec, find_script(scripts, spec, args).as_deref(), Flags::DENY_OOM)
 }
 
-fn grows(spec: &Spec, script: Option<&Script>) -> bool {
-    spec.flags.contains(Flags::DENY_OOM) || script.is_some_and(eval::needs_memory)
+fn grows(spec: &Spec, script: Option<&Script>, refused: Flags) -> bool {
+    spec.flags.intersects(refused) || script.is_some_and(eval::needs_memory)
 }
 
 /// Returns the script or the function that a request runs, if the node has it.
