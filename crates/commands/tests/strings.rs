@@ -323,7 +323,7 @@ fn a_command_decompresses_a_value_at_most_once() {
     let pfadd = (0..5000).fold("PFADD k".to_owned(), |line, number| format!("{line} {number}"));
     server.run(&pfadd);
     let lines =
-        ["STRLEN k", &pfadd, "BITFIELD k GET u8 0 GET u8 8", "APPEND k v", "SETRANGE k 0 v"];
+        ["STRLEN k", &pfadd, "BITFIELD k GET u8 0 SET u8 8 1", "APPEND k v", "SETRANGE k 0 v"];
     let decompressions = lines.map(|line| {
         server.keyspace.lock(Slot::of_key(b"k")).entries().compress_all();
         let before = state.decompressions();
@@ -331,4 +331,26 @@ fn a_command_decompresses_a_value_at_most_once() {
         state.decompressions() - before
     });
     assert_eq!(decompressions, [0, 1, 1, 1, 1]);
+
+    server.keyspace.lock(Slot::of_key(b"k")).entries().compress_all();
+    server.run("BITFIELD k GET u8 0");
+    assert_eq!(state.values(), 1, "a read leaves a cold value compressed");
+}
+
+#[test]
+fn sort_refuses_compressed_weights_that_exceed_its_memory() {
+    let state = Arc::new(CompressionState::default());
+    state.set_evictable(DbKind::Sharded, EvictableKeys::All);
+    let mut server = Harness::new();
+    server.keyspace = server.keyspace.with_compression(state);
+    server.temporary_bytes_max = 150_000;
+    for line in ["RPUSH k 1 2", "SETRANGE {k}1 100000 b", "SETRANGE {k}2 100000 a"] {
+        server.run(line);
+    }
+    let sort = "SORT k BY {k}* ALPHA LIMIT 0 1";
+    assert_eq!(server.text(sort), "*1\r\n$1\r\n2\r\n");
+    server.keyspace.lock(Slot::of_key(b"k")).entries().compress_all();
+    assert!(server.text(sort).starts_with("-OOM the values of SORT BY"));
+    server.temporary_bytes_max = 250_000;
+    assert_eq!(server.text(sort), "*1\r\n$1\r\n2\r\n");
 }

@@ -30,6 +30,8 @@ pub(crate) struct Harness {
     pub(crate) limits_cost: bool,
     /// The memory limit in bytes; 0: none.
     pub(crate) maxmemory: u64,
+    /// The temporary memory that one command may take, in bytes.
+    pub(crate) temporary_bytes_max: u64,
     /// Random numbers drawn so far.
     randoms: u64,
 }
@@ -59,6 +61,7 @@ impl Harness {
             hits: 0,
             limits_cost: false,
             maxmemory: 0,
+            temporary_bytes_max: u64::MAX,
             randoms: 0,
         }
     }
@@ -114,7 +117,10 @@ impl Harness {
                 slots.dedup();
                 let mut guards: Vec<_> =
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
-                let limits = annulet_commands::CommandLimits::new(self.maxmemory);
+                let limits = annulet_commands::CommandLimits {
+                    temporary_bytes_max: self.temporary_bytes_max.into(),
+                    ..annulet_commands::CommandLimits::new(self.maxmemory)
+                };
                 limits.databases.set(ShardedDatabases::ALL, None, |db| !db.is_unsharded());
                 // A write begins without credit, so every test also shows that a declined attempt has no effect.
                 let mut credit =

@@ -83,13 +83,17 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
     let operations = parse(args)?;
     let writes = operations.iter().filter(|it| !matches!(it.action, BitfieldAction::Get));
-    let last_bit = writes.map(|it| it.offset + it.integer.bits() - 1).max();
+    let Some(last_bit) = writes.map(|it| it.offset + it.integer.bits() - 1).max() else {
+        read(cx, key, &operations, reply)?;
+        cx.discard_change_events();
+        return Ok(());
+    };
     cx.decompress(key);
     let length = cx.strlen(key)?.unwrap_or(0);
     // The string grows even if all operations fail then.
-    let grows = last_bit.is_some_and(|bit| bit / 8 >= length);
-    if let Some(bit) = last_bit.filter(|_| grows) {
-        overwrite(cx, key, bit / 8, &[0])?;
+    let grows = last_bit / 8 >= length;
+    if grows {
+        overwrite(cx, key, last_bit / 8, &[0])?;
     }
     let mut changes = false;
     reply.array(operations.len());
@@ -128,7 +132,17 @@ fn run_read_only(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     if operations.iter().any(|it| !matches!(it.action, BitfieldAction::Get)) {
         return Err(Error::Other("ERR BITFIELD_RO only supports the GET subcommand".to_owned()));
     }
-    let value = cx.string(args.at(1))?.unwrap_or_default();
+    read(cx, args.at(1), &operations, reply)
+}
+
+/// Replies to operations that are all GET.
+fn read(
+    cx: &mut Context<'_>,
+    key: &[u8],
+    operations: &[BitfieldOperation],
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let value = cx.string(key)?.unwrap_or_default();
     reply.array(operations.len());
     operations.iter().for_each(|it| reply.integer(it.integer.read(value, it.offset)));
     Ok(())
