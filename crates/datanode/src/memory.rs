@@ -344,7 +344,7 @@ impl Memory {
     fn nodes_on_this_machine(&self) -> u64 {
         let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
         let here = host(&self.settings.resolved.announce.client);
-        let view = self.topology.view();
+        let view = self.durability.latest_known_view(&self.topology);
         let neighbours =
             view.members().iter().filter(|member| host(&member.addresses.client) == here);
         neighbours.count().max(1) as u64

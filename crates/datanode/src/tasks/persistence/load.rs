@@ -162,9 +162,9 @@ fn apply(
     let learn = |settings: &Settings| {
         // The lock is held to the end, so that another thread cannot apply older settings afterwards.
         let mut stored = stored_settings.lock();
-        if !stored.learn(&settings.filtered(settings::controls_eviction)).is_empty() {
-            settings::assume_eviction_settings(node, &stored);
-        }
+        stored.learn(&settings.filtered(settings::controls_eviction));
+        // Even if no setting has changed, because `maxmemory auto` also depends on the members of the loaded view.
+        settings::assume_eviction_settings(node, &stored);
     };
     match record {
         Record::Changes { slot, sequence, effects } => {
@@ -196,8 +196,10 @@ fn apply(
             let mut view = persistence.loaded_view.lock();
             // The log may begin before the snapshot, with a configuration of an earlier NameNode.
             if let Ok(next) = view.apply(&topology) {
+                let next = Arc::new(next);
+                *view = Arc::clone(&next);
+                drop(view);
                 learn(next.settings());
-                *view = Arc::new(next);
             }
         }
         Record::Settings(json) => learn(&Settings::decode(json)?),
