@@ -35,6 +35,8 @@ const STRING_BYTES_PER_STEP: usize = 64 * 1024;
 const ENTRIES_PER_ROUND: usize = 4096;
 /// A survey looks at this many entries, or at up to eight times as many while it lacks samples.
 const SURVEYED_ENTRIES: usize = 2048;
+/// If a survey finds no string to compress, its pass visits only one of this many slots. The next such pass visits other slots.
+const SPARSE_PASS_STRIDE: usize = 8;
 /// The number of entries that [`Keyspace::has_compressible_values`] looks at.
 const PROBED_ENTRIES: usize = 1024;
 /// Of [`STRING_BYTES_MIN`] random bytes, 101 differ on average. Text and serialised objects have far fewer different bytes.
@@ -68,6 +70,8 @@ pub struct Compressor {
     threshold: EvictionThreshold,
     /// The position of the pass under way.
     pass: Option<WalkPosition>,
+    /// The number of surveys in a row that have found no string to compress.
+    empty_surveys: usize,
 }
 
 /// A position in a walk over all slots.
@@ -154,7 +158,10 @@ impl Compressor {
                 self.dictionaries.is_new = false;
                 return CompressionResult { has_ended: true, ..result };
             };
-            let Some(mut guard) = lock(slot) else {
+            let is_left_out = goal.room_bytes == 0
+                && self.empty_surveys > 0
+                && !(slot.index() + self.empty_surveys).is_multiple_of(SPARSE_PASS_STRIDE);
+            let Some(mut guard) = (!is_left_out).then(|| lock(slot)).flatten() else {
                 result.has_skipped = true;
                 position.skip_slot();
                 continue;
@@ -195,9 +202,8 @@ impl Compressor {
         let mut share = 0.0;
         // Each unsharded database has its own kind of values, and gets a share by its size. Any of the other slots can provide the rest.
         let databases = DbKind::Unsharded.databases().filter_map(Db::slot);
-        let others =
-            Slot::all().filter(|slot| keyspace.may_hold(*slot, false) && slot.database().is_none());
-        for slot in databases.chain(others) {
+        let others = Slot::all().filter(|slot| slot.database().is_none());
+        for slot in databases.chain(others).filter(|slot| keyspace.may_hold(*slot, false)) {
             let mut position = WalkPosition { slot: slot.index(), bucket: 0 };
             while position.slot == slot.index()
                 && let Some(mut guard) = lock(slot)
@@ -226,6 +232,7 @@ impl Compressor {
                 break;
             }
         }
+        self.empty_surveys = if samples.is_empty() { self.empty_surveys + 1 } else { 0 };
         self.adjust_threshold(keyspace);
         self.dictionaries.choose(
             &samples,

@@ -355,3 +355,30 @@ fn every_unsharded_database_shapes_the_dictionary() {
     // Without its own field names in the dictionary, a record saves less than 200 bytes.
     assert!(state.saved_bytes() > 288 * state.values(), "{state:?}");
 }
+
+#[test]
+fn values_that_no_survey_sees_are_compressed_by_one_of_eight_passes() {
+    let (keyspace, state) = compressing(EvictableKeys::All);
+    (0..100).for_each(|it| {
+        keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(it), &[b'v'; 500], None)
+    });
+    // Each survey ends among these short strings, whose slot comes first.
+    let tag = (0..).map(|it| format!("{{{it}}}")).find(|it| Slot::of_key(it.as_bytes()) < slot());
+    let tag = tag.unwrap();
+    let mut guard = keyspace.lock(Slot::of_key(tag.as_bytes()));
+    for number in 0..20_000 {
+        guard.entries().put(NOW, db(0), format!("{tag}{number}").as_bytes(), b"v", None);
+    }
+    drop(guard);
+    let compressor = &mut Compressor::default();
+    let skips = [(); 8].map(|()| {
+        let visits = Cell::new(0);
+        let lock = |locked| {
+            visits.set(visits.get() + usize::from(locked == slot()));
+            keyspace.try_lock(locked)
+        };
+        while !compressor.round(&keyspace, NOW, lock, || {}, COMPRESS).has_ended {}
+        visits.get() == 0
+    });
+    assert_eq!((skips.into_iter().filter(|it| *it).count(), state.values()), (7, 100));
+}
