@@ -7,6 +7,7 @@ pub(crate) mod differences;
 pub(crate) mod functions;
 pub(crate) mod load;
 pub(crate) mod loss;
+pub(crate) mod pacing;
 pub(crate) mod replica;
 pub(crate) mod skipped_keys;
 pub(crate) mod source;

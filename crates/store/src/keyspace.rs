@@ -29,7 +29,7 @@ use crate::slot::shared::SharedState;
 use crate::slot::{ServedCounts, SlotGuard, SlotOwnership};
 use crate::table::bucket::EntryTable;
 
-pub use compress::{CompressionGoal, CompressionResult, Compressor};
+pub use compress::{CompressionGoal, CompressionResult, Compressor, looks_compressible};
 pub use evict::{EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, ResidentKeys};
 pub use prefetch::KeyHash;
 

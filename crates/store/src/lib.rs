@@ -29,7 +29,7 @@ pub use entry::{
 };
 pub use keyspace::{
     CompressionGoal, CompressionResult, Compressor, EvictionGoal, EvictionOrder, EvictionResult,
-    EvictionRule, Evictor, KeyHash, Keyspace, ResidentKeys,
+    EvictionRule, Evictor, KeyHash, Keyspace, ResidentKeys, looks_compressible,
 };
 pub use log::{
     ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,

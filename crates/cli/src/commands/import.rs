@@ -22,6 +22,7 @@ use crate::transfer::args::ImportArgs;
 use crate::transfer::databases::{self, NO_SUCH_DATABASE, WriteAction};
 use crate::transfer::load::{self, CheckReport, LoadedKeys, RdbFile};
 use crate::transfer::loss::LossCounters;
+use crate::transfer::pacing::CompressionPacer;
 use crate::transfer::replica::{self, ReplicaState};
 use crate::transfer::source::{Source, SourceState};
 use crate::transfer::spool::Spool;
@@ -225,8 +226,9 @@ impl Import<'_> {
         }
         let counters = LossCounters::read(&self.args.load.node, &mut self.target).await?;
         let mut loaded = LoadedKeys::default();
+        let mut pacer = CompressionPacer::new(&self.args.load.node, &counters);
         for snapshot in snapshots {
-            snapshot.load(&mut self.target, i64::MIN, &mut loaded, self.stop).await?;
+            snapshot.load(&mut self.target, &mut pacer, i64::MIN, &mut loaded, self.stop).await?;
         }
         counters.check(&self.args.load.node, &mut self.target).await?;
         self.target.check_counts(&loaded.counts, false).await?;

@@ -12,6 +12,7 @@ use crate::transfer::args::{LoadArgs, RestoreArgs};
 use crate::transfer::databases::DatabaseMap;
 use crate::transfer::load::{self, LoadedKeys, RdbFile};
 use crate::transfer::loss::{LossCounters, eviction_error};
+use crate::transfer::pacing::CompressionPacer;
 use crate::transfer::target::Target;
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, deadlines};
 
@@ -61,9 +62,10 @@ async fn fill(
     }
     let counters = LossCounters::read(&args.node, target).await?;
     let mut loaded = LoadedKeys::default();
+    let mut pacer = CompressionPacer::new(&args.node, &counters);
     for file in files {
         let now_ms = earliest_time(target).await;
-        file.load(target, now_ms, &mut loaded, stop).await?;
+        file.load(target, &mut pacer, now_ms, &mut loaded, stop).await?;
     }
     let evicting = counters.evicting_node(&args.node, target).await?;
     match &evicting {

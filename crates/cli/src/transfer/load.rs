@@ -12,9 +12,10 @@ use super::args::LoadArgs;
 use super::databases::{DatabaseMap, NO_SUCH_DATABASE};
 use super::functions::SourceLibraries;
 use super::loss::LossCounters;
+use super::pacing::CompressionPacer;
 use super::skipped_keys::SkippedKeys;
 use super::target::{KeyCounts, Target};
-use super::{StopRequest, deadlines};
+use super::{StopRequest, deadlines, info_field};
 use crate::error::{CliError, CliResult};
 use crate::output::{ProgressReporter, count, size};
 
@@ -49,6 +50,8 @@ pub(crate) struct CheckReport {
     databases_with_keys: BTreeSet<u64>,
     /// A lower bound of the memory that the loaded keys take, in bytes.
     memory_bytes_min: u64,
+    /// The part of those bytes that compression may save, by target database and by whether the keys have a deadline.
+    compressible_bytes: BTreeMap<(u8, bool), u64>,
 }
 
 impl CheckReport {
@@ -59,7 +62,7 @@ impl CheckReport {
         if !args.flush {
             target.check_empty().await?;
         }
-        self.check_capacity(LossCounters::read(&args.node, target).await?.capacity_bytes)?;
+        self.check_capacity(target, args).await?;
         self.libraries.write(target, args.flush).await
     }
 
@@ -75,14 +78,29 @@ impl CheckReport {
         )))
     }
 
-    /// Fails if the keys cannot fit into `capacity_bytes`.
-    fn check_capacity(&self, capacity_bytes: u64) -> CliResult {
-        if self.memory_bytes_min <= capacity_bytes {
+    /// Fails if the keys cannot fit into the nodes, even if they compress well.
+    async fn check_capacity(&self, target: &mut Target, args: &LoadArgs) -> CliResult {
+        let LossCounters { capacity_bytes, compressing_nodes, .. } =
+            LossCounters::read(&args.node, target).await?;
+        let mut evictable_bytes = 0;
+        for (&(db, has_deadline), bytes) in &self.compressible_bytes {
+            // INFO shows the policy of the selected database. Only keys that it may evict are compressed.
+            target.select(db);
+            let info = target.checked_info().await?;
+            let policy = info_field(&info, "maxmemory_policy").unwrap_or_default();
+            if policy.starts_with("allkeys") || has_deadline && policy.starts_with("volatile") {
+                evictable_bytes += bytes;
+            }
+        }
+        let saved_bytes_max =
+            compressing_nodes.iter().map(|node| node.saved_bytes_max).fold(0, u64::saturating_add);
+        let needed_bytes = self.memory_bytes_min - evictable_bytes.min(saved_bytes_max);
+        if needed_bytes <= capacity_bytes {
             return Ok(());
         }
         Err(CliError::Failed(format!(
             "the keys need at least {} and the nodes have {}, so nothing was changed; add nodes or raise maxmemory",
-            size(self.memory_bytes_min),
+            size(needed_bytes),
             size(capacity_bytes)
         )))
     }
@@ -181,6 +199,7 @@ impl RdbFile {
                         continue;
                     }
                     let bytes = key.memory_bytes_min();
+                    let compressible_bytes = key.compressible_bytes();
                     let has_ids = has_idempotent_ids(&key.payload);
                     let reason = match plan(&mut key, databases, self.is_import) {
                         Ok(None) => {
@@ -191,6 +210,10 @@ impl RdbFile {
                         Ok(Some((db, _))) => {
                             if key.expires_at.is_none_or(|deadline| deadline > now.cast_signed()) {
                                 report.memory_bytes_min += bytes;
+                                *report
+                                    .compressible_bytes
+                                    .entry((db, key.expires_at.is_some()))
+                                    .or_default() += compressible_bytes;
                                 digest = digest.wrapping_add(hasher.hash_one((db, &key.key)));
                             }
                             if !has_ids {
@@ -220,6 +243,7 @@ impl RdbFile {
     pub(crate) async fn load(
         &self,
         target: &mut Target,
+        pacer: &mut CompressionPacer<'_>,
         expired_before: i64,
         loaded: &mut LoadedKeys,
         stop: &StopRequest,
@@ -239,7 +263,9 @@ impl RdbFile {
                 loaded.has_values_in_parts |= index > 0;
                 deadlines::suspend(&mut words, self.is_import)
                     .map_err(|reason| self.failed(reason))?;
+                let bytes: usize = words.iter().map(|word| word.len()).sum();
                 target.push(db, words).await?;
+                pacer.pace(target, bytes as u64).await?;
             }
         }
         target.send_queue().await.map(drop)

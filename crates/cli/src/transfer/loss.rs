@@ -32,6 +32,17 @@ pub(crate) struct LossCounters {
     evictions: BTreeMap<String, (String, u64)>,
     /// The sum of the members' `maxmemory` and `spill_max` in bytes; `u64::MAX` if one has no limit.
     pub(crate) capacity_bytes: u64,
+    /// The members that compress values when they are nearly full.
+    pub(crate) compressing_nodes: Vec<CompressingNode>,
+}
+
+/// A member that compresses values when it is nearly full.
+pub(crate) struct CompressingNode {
+    pub(crate) address: String,
+    /// Its memory limit in bytes.
+    pub(crate) maxmemory: u64,
+    /// The most bytes that it saves by compression.
+    pub(crate) saved_bytes_max: u64,
 }
 
 fn field<'a>(info: &'a Value, name: &str) -> CliResult<&'a str> {
@@ -61,6 +72,7 @@ impl LossCounters {
         );
         let mut evictions = BTreeMap::new();
         let mut capacity_bytes = 0_u64;
+        let mut compressing_nodes = Vec::new();
         let members = field(&info, "annulet_member_addresses")?.split(',');
         for (incarnation, address) in members.filter_map(|member| member.split_once('@')) {
             let failed = |reason: &str| {
@@ -80,14 +92,23 @@ impl LossCounters {
                 .map(|mode| number(&report, &format!("annulet_{mode}_evicted_keys")))
                 .sum::<CliResult<u64>>()?;
             evictions.insert(incarnation.to_owned(), (address.to_owned(), evicted));
-            capacity_bytes = match number(&report, "maxmemory")? {
+            let maxmemory = number(&report, "maxmemory")?;
+            let saved_bytes_max = number(&report, "compression_saved_bytes_max")?;
+            if saved_bytes_max > 0 {
+                compressing_nodes.push(CompressingNode {
+                    address: address.to_owned(),
+                    maxmemory,
+                    saved_bytes_max,
+                });
+            }
+            capacity_bytes = match maxmemory {
                 0 => u64::MAX,
                 bytes => capacity_bytes
                     .saturating_add(bytes)
                     .saturating_add(number(&report, "spill_max")?),
             };
         }
-        Ok(Self { info, evictions, capacity_bytes })
+        Ok(Self { info, evictions, capacity_bytes, compressing_nodes })
     }
 
     /// Fails if keys of the chosen databases may have been evicted or lost since these counters were read.

@@ -21,7 +21,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 const SHARDING_VERSION: &str = "annulet_sharding_version";
 pub(crate) const MODE_CHANGED: &str = "a database was sharded or unsharded meanwhile; start again";
 /// Asks for the sections of INFO that are needed. The section `keyspace` would wait for other nodes.
-const INFO: [&str; 5] = ["INFO", "server", "memory", "annulet", "spill"];
+const INFO: [&str; 6] = ["INFO", "server", "memory", "annulet", "compression", "spill"];
 /// Queued commands are sent when they are this many, or have this many bytes.
 const QUEUE_COMMANDS_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 1024 * 1024;

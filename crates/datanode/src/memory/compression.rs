@@ -243,26 +243,28 @@ fn activity_bytes(memory: &Memory) -> u64 {
 
 /// Returns whether memory is short, and further values may be compressed.
 fn may_compress(memory: &Memory) -> bool {
-    let state = &memory.compression.state;
     let max = memory.configured_max();
     max > 0
         && memory.counted_bytes() > levels::COMPRESSION.of(max)
-        && state.is_enabled()
-        && !super::is_always_full(max)
-        && DbKind::ALL.iter().any(|kind| state.evictable(*kind) != EvictableKeys::None)
-        && state.saved_bytes() < saved_bytes_max(memory)
+        && memory.compression.state.saved_bytes() < saved_bytes_max(memory)
 }
 
 /// Returns whether the thread should be compressing now.
-fn is_due(memory: &Memory) -> bool {
+pub(crate) fn is_due(memory: &Memory) -> bool {
     may_compress(memory)
         && (memory.max_is_interim()
             || activity_bytes(memory) >= memory.compression.due_at_bytes.load(Relaxed))
 }
 
-/// Returns the most bytes that compression may save. The plain values must fit twice into the disk of a data directory, as a snapshot
-/// and as the log after it. A full disk would stop all writes.
-fn saved_bytes_max(memory: &Memory) -> u64 {
+/// Returns the most bytes that compression may save; 0 if the settings allow none. The plain values must fit twice into the disk of a
+/// data directory, as a snapshot and as the log after it. A full disk would stop all writes.
+pub(crate) fn saved_bytes_max(memory: &Memory) -> u64 {
+    let state = &memory.compression.state;
+    let max = memory.configured_max();
+    let evicts = DbKind::ALL.iter().any(|kind| state.evictable(*kind) != EvictableKeys::None);
+    if max == 0 || super::is_always_full(max) || !state.is_enabled() || !evicts {
+        return 0;
+    }
     let usage = memory.durability.persistence.as_ref().map(|it| it.snapshots.lock().usage);
     let disk_bytes =
         usage.map_or(0, |it| it.available_bytes.saturating_add(it.log_bytes + it.snapshot_bytes));
@@ -272,10 +274,7 @@ fn saved_bytes_max(memory: &Memory) -> u64 {
     } else {
         (disk_bytes / 2).saturating_sub(memory.content_bytes())
     };
-    memory
-        .with_copy_allowance(memory.configured_max())
-        .saturating_mul(SAVED_FACTOR_MAX)
-        .min(for_disk)
+    memory.with_copy_allowance(max).saturating_mul(SAVED_FACTOR_MAX).min(for_disk)
 }
 
 /// Returns whether neither eviction nor spilling can make room. May lock all slots, one after another.

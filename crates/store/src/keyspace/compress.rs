@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_ring::{SLOT_COUNT, Slot};
 
 use self::dictionaries::{Dictionaries, Samples};
-use crate::entry::{Entry, EvictableKeys};
+use crate::entry::{COMPRESSED_STRING_BYTES_MAX, Entry, EvictableKeys};
 use crate::keyspace::Keyspace;
 use crate::keyspace::evict::{coldness_of_rank, noise, rank_of_coldness};
 use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
@@ -390,8 +390,13 @@ fn has_evictable_keys(slot: &Entries<'_>) -> bool {
 
 /// Returns the string of an entry if it may be compressed, and is likely to shrink.
 fn candidate<'e>(slot: &Entries<'_>, entry: &'e Entry) -> Option<&'e [u8]> {
-    slot.compressible(entry)
-        .filter(|string| string.len() >= STRING_BYTES_MIN && !looks_random(string))
+    slot.compressible(entry).filter(|string| looks_compressible(string))
+}
+
+/// Returns whether a string has a length that is compressed, and is likely to shrink. Reads only a few of its bytes.
+pub fn looks_compressible(string: &[u8]) -> bool {
+    (STRING_BYTES_MIN..=COMPRESSED_STRING_BYTES_MAX).contains(&string.len())
+        && !looks_random(string)
 }
 
 /// Returns whether the middle of a string has as many different bytes as encrypted or compressed data has. The string must have

@@ -86,6 +86,16 @@ impl RdbKey {
         };
         (self.key.len() + value) as u64
     }
+
+    /// Returns the part of [those bytes](Self::memory_bytes_min) that belongs to a string which a full node may compress.
+    pub fn compressible_bytes(&self) -> u64 {
+        match self.payload.first() == Some(&types::STRING)
+            && annulet_store::looks_compressible(&self.payload)
+        {
+            true => self.memory_bytes_min() - self.key.len() as u64,
+            false => 0,
+        }
+    }
 }
 
 /// Why the rest of an RDB file cannot be read.

@@ -3,6 +3,7 @@
 use annulet_store::CompressionState;
 
 use super::{MetricRow, MetricsSnapshot};
+use crate::memory::compression;
 use crate::state::stats;
 
 pub(super) const COMPRESSION: &[MetricRow] = &[
@@ -13,6 +14,10 @@ pub(super) const COMPRESSION: &[MetricRow] = &[
         "annulet_compression_saved_bytes",
         "Further memory that the compressed values would take if they were plain",
     ),
+    MetricRow::gauge("compression_saved_bytes_max", |it| {
+        compression::saved_bytes_max(&it.node.memory)
+    }),
+    MetricRow::gauge("compression_pending", |it| compression::is_due(&it.node.memory).into()),
     MetricRow::gauge("compression_dictionaries", |it| state(it).dictionaries())
         .exported("annulet_compression_dictionaries", "Trained dictionaries in memory"),
     MetricRow::counter("compression_usec", |it| stats::get(&it.node.memory.compression.cpu_micros))
