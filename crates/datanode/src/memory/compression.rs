@@ -34,9 +34,13 @@ use crate::state::stats;
 
 /// Compression saves at most this many times `maxmemory`. Snapshots and migrations carry plain values, and must stay affordable.
 const SAVED_FACTOR_MAX: u64 = 3;
-/// A pass is due when plain values of 1/16 of the memory in use have been written or read since the previous pass began.
+/// A pass is due when plain values of 1/16 of the memory in use have been written since the previous pass began.
 const PASS_INTERVAL_SHARE: u64 = 16;
-/// A pass is futile if it saves less than 1/32 of the bytes that it was due for. Each further futile pass doubles the interval.
+/// A node that is not evicting starts a pass when 1/64 of its memory is left before eviction. Passes are at least that far apart.
+const EARLY_PASS_SHARE: u64 = 64;
+/// Reading 32 bytes of compressed values counts like writing one byte. Reads need a pass only to make room for values that became hot.
+const READ_BYTES_PER_WRITTEN: u64 = 32;
+/// A pass is futile if it saves less than 1/32 of the written bytes that it was due for. Each further futile pass doubles the interval.
 const FUTILE_SHARE: u64 = 32;
 /// The interval doubles at most this often, to twice the memory in use.
 const DOUBLINGS_MAX: u32 = 5;
@@ -80,8 +84,10 @@ pub(crate) struct Compression {
 struct CompressionWork {
     compressor: Compressor,
     pass: Option<PassProgress>,
-    /// The [activity](activity_bytes) at the beginning of the previous pass.
-    previous_at_bytes: u64,
+    /// The [written bytes](written_bytes) at the beginning of the previous pass.
+    previous_written_bytes: u64,
+    /// The [displaced bytes](displaced_bytes) at the end of the previous pass.
+    previous_displaced_bytes: u64,
     /// The number of futile passes in a row.
     futile_passes: u32,
     /// Whether a value was compressed with the compressor's present dictionaries.
@@ -95,6 +101,8 @@ struct CompressionWork {
 struct PassProgress {
     /// The [activity](activity_bytes) at the beginning.
     began_at_bytes: u64,
+    /// The [written bytes](written_bytes) at the beginning.
+    written_bytes: u64,
     saved_bytes: u64,
     /// Whether the pass decompresses the values of unevictable keys.
     decompresses: bool,
@@ -126,8 +134,8 @@ impl Compression {
         self.has_unevictable_values.load(Relaxed)
     }
 
-    /// Returns the flags of the commands that the node refuses when it can evict nothing. Such a node normally has no compressed value,
-    /// so the commands that only decompress need no memory.
+    /// Returns the flags of the commands that a full node refuses. Commands that only decompress count only while unevictable keys have
+    /// compressed values.
     pub(crate) fn refused_when_full(&self) -> Flags {
         match self.has_unevictable_values() {
             true => Flags::DENY_OOM.and(Flags::MAY_DECOMPRESS),
@@ -234,11 +242,19 @@ fn interim_max_for(used_bytes: u64) -> u64 {
 
 /// Returns a number that grows with the plain bytes that are written to the node, or read from compressed values.
 fn activity_bytes(memory: &Memory) -> u64 {
+    written_bytes(memory) + memory.compression.state.decompressed_bytes() / READ_BYTES_PER_WRITTEN
+}
+
+/// Returns a number that grows with the plain bytes that are written to the node.
+fn written_bytes(memory: &Memory) -> u64 {
     memory.slots.keyspace().used_bytes()
-        + stats::get(&memory.evicted_bytes)
         + stats::get(&memory.compression.freed_bytes)
-        + memory.compression.state.decompressed_bytes()
-        + spill::written_bytes(memory)
+        + displaced_bytes(memory)
+}
+
+/// Returns the bytes that have been evicted or spilled since the start.
+fn displaced_bytes(memory: &Memory) -> u64 {
+    stats::get(&memory.evicted_bytes) + spill::written_bytes(memory)
 }
 
 /// Returns whether memory is short, and further values may be compressed.
@@ -340,6 +356,7 @@ impl CompressionWork {
             compression.due_at_bytes.store(0, Relaxed);
             PassProgress {
                 began_at_bytes: activity_bytes(memory),
+                written_bytes: written_bytes(memory),
                 saved_bytes: 0,
                 decompresses,
                 is_interim,
@@ -376,12 +393,23 @@ impl CompressionWork {
             self.retry_at_ms = clock::boot_millis() + DECOMPRESSION_RETRY_MS;
         }
         let used_bytes = memory.slots.keyspace().used_bytes();
-        let previous_at_bytes = std::mem::replace(&mut self.previous_at_bytes, pass.began_at_bytes);
-        let new_bytes = pass.began_at_bytes.saturating_sub(previous_at_bytes).min(used_bytes);
-        let is_futile = pass.saved_bytes < new_bytes / FUTILE_SHARE;
+        let previous_bytes =
+            std::mem::replace(&mut self.previous_written_bytes, pass.written_bytes);
+        let new_bytes = pass.written_bytes.saturating_sub(previous_bytes).min(used_bytes);
+        // A pass that was due mostly for reads says nothing about the next writes.
+        let is_for_writes =
+            new_bytes >= stats::get(&compression.interval_bytes).min(used_bytes) / 2;
+        let is_futile = is_for_writes && pass.saved_bytes < new_bytes / FUTILE_SHARE;
         self.futile_passes = if is_futile { self.futile_passes.saturating_add(1) } else { 0 };
         let doublings = self.futile_passes.saturating_sub(1).min(DOUBLINGS_MAX);
-        let interval_bytes = (used_bytes / PASS_INTERVAL_SHARE) << doublings;
+        let displaced_bytes = displaced_bytes(memory);
+        let is_evicting = std::mem::replace(&mut self.previous_displaced_bytes, displaced_bytes)
+            != displaced_bytes;
+        let early_bytes = used_bytes / EARLY_PASS_SHARE;
+        let room_bytes =
+            levels::EVICTION_TARGET_MIN.of(memory.max()).saturating_sub(used_bytes + early_bytes);
+        let interval_max = if is_evicting { u64::MAX } else { room_bytes.max(early_bytes) };
+        let interval_bytes = (used_bytes / PASS_INTERVAL_SHARE).min(interval_max) << doublings;
         compression.interval_bytes.store(interval_bytes, Relaxed);
         // A pass that has saved much has shrunk the memory, and with it the part that stays plain.
         let due_at_bytes = if pass.saved_bytes > interval_bytes {

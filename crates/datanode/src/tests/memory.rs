@@ -1,5 +1,7 @@
 //! Tests of writes to a full node.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use annulet_ring::ShardedDatabases;
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{Db, DbKind, UnixMillis};
@@ -8,7 +10,9 @@ use super::member::until;
 use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
+use crate::memory::compression;
 use crate::reconfiguration::settings;
+use crate::state::memory_levels as levels;
 
 const LIMIT: u64 = 8_000_000;
 
@@ -417,5 +421,40 @@ async fn the_search_for_expired_keys_rests_after_a_round_that_has_freed_little()
         assert!(!node.memory.evict_to_fit(db, None));
         let left = lock().entries().remove_expired(UnixMillis(2), usize::MAX).keys;
         assert_eq!(left > 0, rests, "{left} expired keys are left");
+    }
+}
+
+#[tokio::test]
+async fn compression_is_due_before_a_nearly_full_node_would_evict_even_after_many_reads() {
+    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let memory = &member.node.memory;
+    let keyspace = member.node.slots.keyspace();
+    let db = Db::default();
+    let key = |number: u64| number.to_string().into_bytes();
+    // These hexadecimal digits shrink to about half.
+    let put = |number: u64| {
+        let word = |part: u64| BuildHasherDefault::<DefaultHasher>::new().hash_one((number, part));
+        let value: String = (0..120).map(|part| format!("{:016x}", word(part))).collect();
+        let mut guard = keyspace.lock(db.slot_of(&key(number)));
+        guard.entries().put(UnixMillis(1), db, &key(number), value.as_bytes(), None);
+    };
+    let mut keys = 0;
+    while keyspace.used_bytes() < levels::FULL_SYNC.of(LIMIT) {
+        put(keys);
+        keys += 1;
+        compression::make_room_blocking(memory);
+    }
+    for number in (0..keys).cycle().take(5 * keys as usize) {
+        keyspace.lock(db.slot_of(&key(number))).entries().peek_plain(
+            UnixMillis(1),
+            db,
+            &key(number),
+        );
+        compression::make_room_blocking(memory);
+    }
+    while !compression::is_due(memory) {
+        assert!(keyspace.used_bytes() < levels::SHARED_EVICTION.of(LIMIT));
+        put(keys);
+        keys += 1;
     }
 }
