@@ -265,7 +265,7 @@ impl RdbFile {
                     .map_err(|reason| self.failed(reason))?;
                 let bytes: usize = words.iter().map(|word| word.len()).sum();
                 target.push(db, words).await?;
-                pacer.pace(target, bytes as u64).await?;
+                pacer.pace(target, bytes as u64, stop).await?;
             }
         }
         target.send_queue().await.map(drop)

@@ -7,9 +7,9 @@ use annulet_client::Connection;
 use annulet_net::clock;
 
 use super::args::NodeArgs;
-use super::info_field;
 use super::loss::LossCounters;
 use super::target::{Target, open};
+use super::{StopRequest, info_field};
 use crate::error::CliResult;
 
 /// The nodes are asked whenever 1/64 of the smallest `maxmemory` has been written. A node has more room than that before it evicts.
@@ -19,7 +19,7 @@ const STEP_BYTES_MIN: u64 = 64 * 1024;
 /// at [`COMPRESSED_BYTES_PER_MS_MIN`].
 const WAIT_MS_MAX: u64 = 2_000;
 const COMPRESSED_BYTES_PER_MS_MIN: u64 = 10_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Counts the written bytes, and waits for the nodes that compress.
 pub(crate) struct CompressionPacer<'a> {
@@ -44,7 +44,12 @@ impl<'a> CompressionPacer<'a> {
     }
 
     /// Counts `bytes` that were queued for `target`. After each step, sends the queue and waits until no node has compression pending.
-    pub(crate) async fn pace(&mut self, target: &mut Target, bytes: u64) -> CliResult {
+    pub(crate) async fn pace(
+        &mut self,
+        target: &mut Target,
+        bytes: u64,
+        stop: &StopRequest,
+    ) -> CliResult {
         self.written_bytes += bytes;
         if self.written_bytes < self.step_bytes {
             return Ok(());
@@ -53,20 +58,30 @@ impl<'a> CompressionPacer<'a> {
         target.send_queue().await?;
         let deadline_ms =
             clock::boot_millis() + WAIT_MS_MAX + self.step_bytes / COMPRESSED_BYTES_PER_MS_MIN;
-        for (address, connection) in &mut self.nodes {
-            while is_pending(address, connection, self.args).await
-                && clock::boot_millis() < deadline_ms
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
+        let mut index = 0;
+        while let Some((address, connection)) = self.nodes.get_mut(index) {
+            match is_pending(address, connection, self.args).await {
+                // The check after the load reports it if keys were lost.
+                None => drop(self.nodes.remove(index)),
+                Some(true) if clock::boot_millis() < deadline_ms => {
+                    stop.check()?;
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    // The node might close an idle connection.
+                    target.checked_info().await?;
+                }
+                Some(_) => index += 1,
             }
         }
         Ok(())
     }
 }
 
-/// Returns whether a node is compressing, or is about to. A node that does not answer is not waited for, because the check after the
-/// load reports any loss of keys.
-async fn is_pending(address: &str, connection: &mut Option<Connection>, args: &NodeArgs) -> bool {
+/// Returns whether a node is compressing, or is about to; `None` if it does not answer.
+async fn is_pending(
+    address: &str,
+    connection: &mut Option<Connection>,
+    args: &NodeArgs,
+) -> Option<bool> {
     let answer = match connection {
         Some(connection) => connection.call(&["INFO", "compression"]).await.ok(),
         None => None,
@@ -75,10 +90,10 @@ async fn is_pending(address: &str, connection: &mut Option<Connection>, args: &N
         Some(info) => info,
         // The node may have closed an idle connection.
         None => {
-            let Ok((opened, info)) = open(address, args).await else { return false };
+            let (opened, info) = open(address, args).await.ok()?;
             *connection = Some(opened);
             info
         }
     };
-    info_field(&info, "compression_pending") == Some("1")
+    Some(info_field(&info, "compression_pending") == Some("1"))
 }

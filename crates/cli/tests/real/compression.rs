@@ -7,6 +7,7 @@ use crate::database_modes::{call, count_keys};
 use crate::support::cluster::{
     COMPRESSION, DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text,
 };
+use crate::support::process::annulet;
 use crate::support::{Client, Cluster, Value, wait};
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -242,4 +243,23 @@ fn a_node_that_has_missed_a_stricter_policy_keeps_its_keys_within_its_limit() {
     assert_eq!(call(client, "CONFIG SET maxmemory 64mb"), Value::ok());
     wait::until("all values are plain", WITHIN, || info(port, "compressed_values") == 0);
     assert_eq!(count_keys(port, 0), KEYS);
+}
+
+#[test]
+fn a_backup_is_restored_into_the_memory_that_it_came_from_unless_its_keys_cannot_be_evicted() {
+    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let port = cluster.ports()[0];
+    fill(&cluster, "");
+    let transfer = |arguments: &[&str]| {
+        let mut command = annulet();
+        command.args(arguments).args(["dump.rdb", "--node", &address(port)]);
+        command.current_dir(cluster.directory.path()).output().expect("annulet starts")
+    };
+    for arguments in [&["backup"][..], &["restore", "--flush"]] {
+        let output = transfer(arguments);
+        assert!(output.status.success(), "{}", text(&output));
+    }
+    assert_eq!(count_checked(port), KEYS);
+    let refusal = text(&transfer(&["restore", "--db", "0:1"]));
+    assert!(refusal.contains("the keys need at least"), "{refusal}");
 }
