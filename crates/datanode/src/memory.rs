@@ -32,6 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use annulet_cluster::message::UnevictableMemory;
+use annulet_cluster::view::View;
 use annulet_commands::CommandLimits;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
@@ -340,11 +341,20 @@ impl Memory {
         }
     }
 
-    /// Returns the number of members on this machine, which is at least 1.
+    /// Returns the number of nodes on this machine, which is at least 1. A node that loads its data directory takes it from there.
     fn nodes_on_this_machine(&self) -> u64 {
+        match (self.topology.view(), &self.durability.persistence) {
+            (view, Some(persistence)) if view.version() == 0 => {
+                persistence.loaded_nodes_on_machine.load(Relaxed).max(1)
+            }
+            (view, _) => self.members_on_this_machine(&view),
+        }
+    }
+
+    /// Returns the number of members of `view` on this machine, which is at least 1.
+    pub(crate) fn members_on_this_machine(&self, view: &View) -> u64 {
         let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
         let here = host(&self.settings.resolved.announce.client);
-        let view = self.durability.latest_known_view(&self.topology);
         let neighbours =
             view.members().iter().filter(|member| host(&member.addresses.client) == here);
         neighbours.count().max(1) as u64

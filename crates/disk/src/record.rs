@@ -43,8 +43,13 @@ pub enum Record<'a> {
     },
     /// A configuration of the NameNode that the node has applied, as JSON.
     Topology(&'a [u8]),
-    /// The cluster's settings for eviction, as JSON. A snapshot file begins with them, because they decide which values may be compressed.
-    Settings(&'a [u8]),
+    /// Begins a snapshot file, and tells the loading node which values it may compress, and from which level on.
+    Settings {
+        /// The number of members on the node's machine, among which `maxmemory auto` is divided.
+        nodes_on_machine: u64,
+        /// The cluster's settings for eviction, as JSON.
+        json: &'a [u8],
+    },
     /// Ends a slot in a snapshot.
     Checkpoint {
         /// The slot.
@@ -78,7 +83,9 @@ impl<'a> Record<'a> {
                 put(&[TERM, slot.get().into(), term.0, sequence], &[])
             }
             Self::Topology(json) => put(&[TOPOLOGY, json.len() as u64], json),
-            Self::Settings(json) => put(&[SETTINGS, json.len() as u64], json),
+            Self::Settings { nodes_on_machine, json } => {
+                put(&[SETTINGS, nodes_on_machine, json.len() as u64], json)
+            }
             Self::Checkpoint { slot, position } => {
                 put(&[CHECKPOINT, slot.get().into(), position], &[])
             }
@@ -90,7 +97,12 @@ impl<'a> Record<'a> {
         let kind = input.number()?;
         match kind {
             TOPOLOGY => return input.bytes().map(Self::Topology),
-            SETTINGS => return input.bytes().map(Self::Settings),
+            SETTINGS => {
+                return Some(Self::Settings {
+                    nodes_on_machine: input.number()?,
+                    json: input.bytes()?,
+                });
+            }
             _ => {}
         }
         let slot = Slot::new(u16::try_from(input.number()?).ok()?)?;
@@ -110,7 +122,7 @@ impl<'a> Record<'a> {
             | Self::Reset { slot, .. }
             | Self::Term { slot, .. }
             | Self::Checkpoint { slot, .. } => Some(slot),
-            Self::Topology(_) | Self::Settings(_) => None,
+            Self::Topology(_) | Self::Settings { .. } => None,
         }
     }
 }

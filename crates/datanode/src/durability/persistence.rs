@@ -33,6 +33,8 @@ pub(crate) struct Persistence {
     pub(crate) log_end: Mutex<Option<LogEnd>>,
     /// The last topology that an earlier process of this node had applied, as it was loaded from the directory.
     pub(crate) loaded_view: Mutex<Arc<View>>,
+    /// The number of members on this machine according to the records loaded so far; 0 before the first such record.
+    pub(crate) loaded_nodes_on_machine: AtomicU64,
     /// The log position at which the record of the latest topology change ends.
     pub(crate) topology_position: AtomicU64,
     /// Heartbeats take this lock, so nothing may block while it is held.
@@ -87,6 +89,7 @@ impl Persistence {
             load_progress: LoadProgress::default(),
             log_end: Mutex::default(),
             loaded_view: Mutex::default(),
+            loaded_nodes_on_machine: AtomicU64::new(0),
             topology_position: AtomicU64::new(0),
             snapshots: Mutex::new(status),
             snapshot_requested: Notify::new(),

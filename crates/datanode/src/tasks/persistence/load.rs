@@ -159,11 +159,11 @@ fn apply(
     record: Record<'_>,
     now: UnixMillis,
 ) -> Result<(), RecordError> {
-    let learn = |settings: &Settings| {
+    let learn = |settings: &Settings, nodes_on_machine: u64| {
         // The lock is held to the end, so that another thread cannot apply older settings afterwards.
         let mut stored = stored_settings.lock();
         stored.learn(&settings.filtered(settings::controls_eviction));
-        // Even if no setting has changed, because `maxmemory auto` also depends on the members of the loaded view.
+        persistence.loaded_nodes_on_machine.store(nodes_on_machine, Relaxed);
         settings::assume_eviction_settings(node, &stored);
     };
     match record {
@@ -196,13 +196,13 @@ fn apply(
             let mut view = persistence.loaded_view.lock();
             // The log may begin before the snapshot, with a configuration of an earlier NameNode.
             if let Ok(next) = view.apply(&topology) {
-                let next = Arc::new(next);
-                *view = Arc::clone(&next);
-                drop(view);
-                learn(next.settings());
+                learn(next.settings(), node.memory.members_on_this_machine(&next));
+                *view = Arc::new(next);
             }
         }
-        Record::Settings(json) => learn(&Settings::decode(json)?),
+        Record::Settings { nodes_on_machine, json } => {
+            learn(&Settings::decode(json)?, nodes_on_machine)
+        }
         Record::Checkpoint { .. } => return Err(RecordError::StrayCheckpoint),
     }
     Ok(())

@@ -346,7 +346,9 @@ impl FileWriter<'_> {
         // The files are loaded in parallel, so each of them needs the settings.
         let view = self.node.durability.latest_known_view(&self.node.topology);
         let settings = view.settings().filtered(controls_eviction);
-        Record::Settings(settings.encode().as_bytes()).encode(&mut self.records);
+        let nodes_on_machine = self.node.memory.members_on_this_machine(&view);
+        Record::Settings { nodes_on_machine, json: settings.encode().as_bytes() }
+            .encode(&mut self.records);
         for slot in slots_of_snapshot(index) {
             let mut export_id = None;
             let outcome = self.write_slot(slot, &mut export_id, &mut file).await;
