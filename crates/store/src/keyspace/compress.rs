@@ -35,7 +35,8 @@ const STRING_BYTES_PER_STEP: usize = 64 * 1024;
 const ENTRIES_PER_ROUND: usize = 4096;
 /// A survey looks at this many entries, or at up to eight times as many while it lacks samples.
 const SURVEYED_ENTRIES: usize = 2048;
-/// If a survey finds no string to compress, its pass visits only one of this many slots. The next such pass visits other slots.
+/// If no value is compressed and a survey finds no string to compress, its pass visits only one of this many slots. The next such pass
+/// visits other slots.
 const SPARSE_PASS_STRIDE: usize = 8;
 /// The number of entries that [`Keyspace::has_compressible_values`] looks at.
 const PROBED_ENTRIES: usize = 1024;
@@ -70,7 +71,7 @@ pub struct Compressor {
     threshold: EvictionThreshold,
     /// The position of the pass under way.
     pass: Option<WalkPosition>,
-    /// The number of surveys in a row that have found no string to compress.
+    /// The number of surveys in a row that have found no string to compress, while no value was compressed.
     empty_surveys: usize,
 }
 
@@ -232,7 +233,9 @@ impl Compressor {
                 break;
             }
         }
-        self.empty_surveys = if samples.is_empty() { self.empty_surveys + 1 } else { 0 };
+        // A survey sees only the first slots. Their values may all be compressed, while a migration or a restore fills later slots.
+        let is_empty = samples.is_empty() && keyspace.shared.compression.values() == 0;
+        self.empty_surveys = if is_empty { self.empty_surveys + 1 } else { 0 };
         self.adjust_threshold(keyspace);
         self.dictionaries.choose(
             &samples,

@@ -357,7 +357,7 @@ fn every_unsharded_database_shapes_the_dictionary() {
 }
 
 #[test]
-fn values_that_no_survey_sees_are_compressed_by_one_of_eight_passes() {
+fn passes_leave_out_slots_only_until_a_value_is_compressed() {
     let (keyspace, state) = compressing(EvictableKeys::All);
     (0..100).for_each(|it| {
         keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(it), &[b'v'; 500], None)
@@ -371,7 +371,7 @@ fn values_that_no_survey_sees_are_compressed_by_one_of_eight_passes() {
     }
     drop(guard);
     let compressor = &mut Compressor::default();
-    let skips = [(); 8].map(|()| {
+    let skips = [(); 9].map(|()| {
         let visits = Cell::new(0);
         let lock = |locked| {
             visits.set(visits.get() + usize::from(locked == slot()));
@@ -380,5 +380,6 @@ fn values_that_no_survey_sees_are_compressed_by_one_of_eight_passes() {
         while !compressor.round(&keyspace, NOW, lock, || {}, COMPRESS).has_ended {}
         visits.get() == 0
     });
-    assert_eq!((skips.into_iter().filter(|it| *it).count(), state.values()), (7, 100));
+    assert!(matches!(skips, [true, .., false, false]), "{skips:?}");
+    assert_eq!(state.values(), 100);
 }
