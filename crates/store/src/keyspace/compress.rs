@@ -75,20 +75,30 @@ pub struct Compressor {
     empty_surveys: usize,
 }
 
+/// Returns the slot that a walk visits at this step, or `None` after the last one.
+///
+/// The order is scattered, so that any part of a walk is a fair sample. A restore or a migration writes the slots in ascending order. In
+/// that order, each slot would be hotter than those before it, and would stay plain.
+fn slot_at(step: usize) -> Option<Slot> {
+    // An odd factor visits each slot once, because their number is a power of two.
+    const _: () = assert!(SLOT_COUNT.is_power_of_two());
+    Slot::new((step * 10_125 % SLOT_COUNT) as u16).filter(|_| step < SLOT_COUNT)
+}
+
 /// A position in a walk over all slots.
 #[derive(Clone, Copy, Default)]
 struct WalkPosition {
-    slot: usize,
+    /// The number of slots that the walk has left behind.
+    step: usize,
     bucket: usize,
 }
 
 impl WalkPosition {
     /// Moves on to the next slot that may have entries. Returns it, or `None` at the end of the walk.
     fn slot<S>(&mut self, keyspace: &Keyspace<S>) -> Option<Slot> {
-        while self.slot < SLOT_COUNT {
-            let slot = Slot::new(self.slot as u16)?;
+        while let Some(slot) = slot_at(self.step) {
             if keyspace.may_hold(slot, false) {
-                Slot::new(slot.get() + 2).inspect(|ahead| keyspace.prefetch_slot(*ahead));
+                slot_at(self.step + 2).inspect(|ahead| keyspace.prefetch_slot(*ahead));
                 return Some(slot);
             }
             self.skip_slot();
@@ -97,7 +107,7 @@ impl WalkPosition {
     }
 
     fn skip_slot(&mut self) {
-        *self = Self { slot: self.slot + 1, bucket: 0 };
+        *self = Self { step: self.step + 1, bucket: 0 };
     }
 
     /// Calls `visit` with the next entries of the locked slot and their bucket indices, until it breaks, and moves on behind them.
@@ -203,10 +213,10 @@ impl Compressor {
         let mut share = 0.0;
         // Each unsharded database has its own kind of values, and gets a share by its size. Any of the other slots can provide the rest.
         let databases = DbKind::Unsharded.databases().filter_map(Db::slot);
-        let others = Slot::all().filter(|slot| slot.database().is_none());
+        let others = (0..).map_while(slot_at).filter(|slot| slot.database().is_none());
         for slot in databases.chain(others).filter(|slot| keyspace.may_hold(*slot, false)) {
-            let mut position = WalkPosition { slot: slot.index(), bucket: 0 };
-            while position.slot == slot.index()
+            let mut position = WalkPosition::default();
+            while position.step == 0
                 && let Some(mut guard) = lock(slot)
                 && let locked = guard.entries()
                 && has_evictable_keys(&locked)
@@ -233,7 +243,7 @@ impl Compressor {
                 break;
             }
         }
-        // A survey sees only the first slots. Their values may all be compressed, while a migration or a restore fills later slots.
+        // The values that a survey sees may all be compressed, while a migration or a restore fills a few other slots.
         let is_empty = samples.is_empty() && keyspace.shared.compression.values() == 0;
         self.empty_surveys = if is_empty { self.empty_surveys + 1 } else { 0 };
         self.adjust_threshold(keyspace);

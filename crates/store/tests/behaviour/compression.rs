@@ -363,7 +363,8 @@ fn passes_leave_out_slots_only_until_a_value_is_compressed() {
         keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(it), &[b'v'; 500], None)
     });
     // Each survey ends among these short strings, whose slot comes first.
-    let tag = (0..).map(|it| format!("{{{it}}}")).find(|it| Slot::of_key(it.as_bytes()) < slot());
+    let tag =
+        (0..).map(|it| format!("{{{it}}}")).find(|it| Slot::of_key(it.as_bytes()).index() == 0);
     let tag = tag.unwrap();
     let mut guard = keyspace.lock(Slot::of_key(tag.as_bytes()));
     for number in 0..20_000 {
@@ -382,4 +383,17 @@ fn passes_leave_out_slots_only_until_a_value_is_compressed() {
     });
     assert!(matches!(skips, [true, .., false, false]), "{skips:?}");
     assert_eq!(state.values(), 100);
+}
+
+#[test]
+fn keys_that_were_written_in_the_order_of_their_slots_are_compressed() {
+    let (keyspace, state) = compressing(EvictableKeys::All);
+    let mut keys: Vec<_> = (0..20_000).map(|number| number.to_string().into_bytes()).collect();
+    keys.sort_by_cached_key(|key| Slot::of_key(key));
+    for (number, key) in (0..).zip(&keys) {
+        let written = UnixMillis(NOW.0 - 20_000 + number);
+        keyspace.lock(Slot::of_key(key)).entries().put(written, db(0), key, &[b'v'; 200], None);
+    }
+    pass(&mut Compressor::default(), &keyspace, NOW, COMPRESS);
+    assert!(state.values() > 15_000, "{state:?}");
 }
