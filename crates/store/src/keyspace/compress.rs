@@ -35,9 +35,6 @@ const STRING_BYTES_PER_STEP: usize = 64 * 1024;
 const ENTRIES_PER_ROUND: usize = 4096;
 /// A survey looks at this many entries, or at up to eight times as many while it lacks samples.
 const SURVEYED_ENTRIES: usize = 2048;
-/// If no value is compressed and a survey finds no string to compress, its pass visits only one of this many slots. The next such pass
-/// visits other slots.
-const SPARSE_PASS_STRIDE: usize = 8;
 /// The number of entries that [`Keyspace::has_compressible_values`] looks at.
 const PROBED_ENTRIES: usize = 1024;
 /// Of [`STRING_BYTES_MIN`] random bytes, 101 differ on average. Text and serialised objects have far fewer different bytes.
@@ -71,8 +68,6 @@ pub struct Compressor {
     threshold: EvictionThreshold,
     /// The position of the pass under way.
     pass: Option<WalkPosition>,
-    /// The number of surveys in a row that have found no string to compress, while no value was compressed.
-    empty_surveys: usize,
 }
 
 /// Returns the slot that a walk visits at this step, or `None` after the last one.
@@ -169,10 +164,7 @@ impl Compressor {
                 self.dictionaries.is_new = false;
                 return CompressionResult { has_ended: true, ..result };
             };
-            let is_left_out = goal.room_bytes == 0
-                && self.empty_surveys > 0
-                && !(slot.index() + self.empty_surveys).is_multiple_of(SPARSE_PASS_STRIDE);
-            let Some(mut guard) = (!is_left_out).then(|| lock(slot)).flatten() else {
+            let Some(mut guard) = lock(slot) else {
                 result.has_skipped = true;
                 position.skip_slot();
                 continue;
@@ -243,9 +235,6 @@ impl Compressor {
                 break;
             }
         }
-        // The values that a survey sees may all be compressed, while a migration or a restore fills a few other slots.
-        let is_empty = samples.is_empty() && keyspace.shared.compression.values() == 0;
-        self.empty_surveys = if is_empty { self.empty_surveys + 1 } else { 0 };
         self.adjust_threshold(keyspace);
         self.dictionaries.choose(
             &samples,

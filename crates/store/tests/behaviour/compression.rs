@@ -357,35 +357,6 @@ fn every_unsharded_database_shapes_the_dictionary() {
 }
 
 #[test]
-fn passes_leave_out_slots_only_until_a_value_is_compressed() {
-    let (keyspace, state) = compressing(EvictableKeys::All);
-    (0..100).for_each(|it| {
-        keyspace.lock(slot()).entries().put(WRITTEN, db(0), &key(it), &[b'v'; 500], None)
-    });
-    // Each survey ends among these short strings, whose slot comes first.
-    let tag =
-        (0..).map(|it| format!("{{{it}}}")).find(|it| Slot::of_key(it.as_bytes()).index() == 0);
-    let tag = tag.unwrap();
-    let mut guard = keyspace.lock(Slot::of_key(tag.as_bytes()));
-    for number in 0..20_000 {
-        guard.entries().put(NOW, db(0), format!("{tag}{number}").as_bytes(), b"v", None);
-    }
-    drop(guard);
-    let compressor = &mut Compressor::default();
-    let skips = [(); 9].map(|()| {
-        let visits = Cell::new(0);
-        let lock = |locked| {
-            visits.set(visits.get() + usize::from(locked == slot()));
-            keyspace.try_lock(locked)
-        };
-        while !compressor.round(&keyspace, NOW, lock, || {}, COMPRESS).has_ended {}
-        visits.get() == 0
-    });
-    assert!(matches!(skips, [true, .., false, false]), "{skips:?}");
-    assert_eq!(state.values(), 100);
-}
-
-#[test]
 fn keys_that_were_written_in_the_order_of_their_slots_are_compressed() {
     let (keyspace, state) = compressing(EvictableKeys::All);
     let mut keys: Vec<_> = (0..20_000).map(|number| number.to_string().into_bytes()).collect();

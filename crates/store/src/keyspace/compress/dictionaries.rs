@@ -44,10 +44,6 @@ impl Samples {
         self.training.len() as f64 / SAMPLES_BYTES_MAX as f64
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.tests.is_empty()
-    }
-
     pub(super) fn add(&mut self, string: &[u8]) {
         let sample = &string[..string.len().min(SAMPLE_BYTES_MAX)];
         if (self.training_lengths.len() + self.tests.len()).is_multiple_of(TEST_INTERVAL) {
