@@ -341,7 +341,8 @@ impl Memory {
         }
     }
 
-    /// Returns the number of nodes on this machine, which is at least 1. A node that loads its data directory takes it from there.
+    /// Returns the number of nodes on this machine, which is at least 1. Until the node has a topology, the number comes from its data
+    /// directory.
     fn nodes_on_this_machine(&self) -> u64 {
         match (self.topology.view(), &self.durability.persistence) {
             (view, Some(persistence)) if view.version() == 0 => {

@@ -61,12 +61,12 @@ impl<'a> CompressionPacer<'a> {
         let mut index = 0;
         while let Some((address, connection)) = self.nodes.get_mut(index) {
             match is_pending(address, connection, self.args).await {
-                // The check after the load reports it if keys were lost.
+                // A node that does not answer is not asked again. The check after the load reports any lost keys.
                 None => drop(self.nodes.remove(index)),
                 Some(true) if clock::boot_millis() < deadline_ms => {
                     stop.check()?;
                     tokio::time::sleep(POLL_INTERVAL).await;
-                    // The node might close an idle connection.
+                    // This request keeps the connection of the writes open, in case the node has a `timeout`.
                     target.checked_info().await?;
                 }
                 Some(_) => index += 1,
