@@ -67,6 +67,19 @@ fn flushdb_clears_one_database_and_flushall_all_on_every_node() {
     assert_eq!(third.call(&["DBSIZE"]), Value::Integer(0));
 }
 
+/// The allocator cache of each thread keeps pages resident, for which the node would evict keys.
+#[test]
+fn flushall_starts_only_a_few_threads() {
+    let mut cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let tasks = format!("/proc/{}/task", cluster.node(port).pid());
+    let threads = || std::fs::read_dir(&tasks).expect("the node runs").count();
+    fill(port, "k", 50_000);
+    let before = threads();
+    assert_eq!(Client::connect(port).call(&["FLUSHALL"]), Value::ok());
+    assert!(threads() <= before + 8, "{before} threads became {}", threads());
+}
+
 #[test]
 fn commands_on_many_keys_are_split_over_their_owners_and_merged_in_order() {
     let cluster = Cluster::start(3);

@@ -17,7 +17,6 @@ use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::node::Node;
 use crate::state::stall::Stall;
-use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
 
 /// Results of this many bytes are handed to `progress` before all slots are finished.
@@ -215,7 +214,7 @@ pub(crate) async fn gather_local(
                 time_slice.step().await;
             }
             if time_slice.step().await {
-                free(std::mem::take(&mut part.gather.garbage));
+                node.memory.lazy_free.free(std::mem::take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {
                     // In the middle of a slot only a sign of life, without results.
@@ -236,7 +235,7 @@ pub(crate) async fn gather_local(
         }
         next_slot = to_visit.first_from(if represented_keys > 0 { Slot::FIRST } else { slot });
     }
-    free(std::mem::take(&mut part.gather.garbage));
+    node.memory.lazy_free.free(std::mem::take(&mut part.gather.garbage));
     if let Some(flush) = flush {
         drop(flush);
         node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;

@@ -20,7 +20,6 @@ use crate::node::Node;
 use crate::state::memory_levels as levels;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
-use crate::util::lazy_free::free;
 
 /// Returns whether this node begins to keep stale replicas: it stays in the cluster, and has memory to spare. No slot may be locked.
 pub(super) fn may_keep(node: &Node, view: &View) -> bool {
@@ -136,5 +135,5 @@ fn drop_where(
     }
     drop(one_at_a_time);
     stats::add(&node.migration.entries_dropped, dropped.iter().map(|it| it.len() as u64).sum());
-    free(dropped);
+    node.memory.lazy_free.free(dropped);
 }

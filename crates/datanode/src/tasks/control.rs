@@ -35,7 +35,6 @@ use crate::state::lifecycle::{DrainState, SuspensionCause};
 use crate::state::network::ControlLinkState;
 use crate::state::stats;
 use crate::util::job_thread::JobThread;
-use crate::util::lazy_free::free;
 use crate::util::rate_meter::RateMeter;
 
 /// First and longest pause between attempts to reach the NameNode. A NameNode with an empty store waits 5 s for this node, which must
@@ -119,7 +118,7 @@ pub(crate) async fn run(
                     "this node was declared dead: it rejoins, empty, under a new incarnation"
                 );
                 let reborn = Arc::clone(&node);
-                free(
+                node.memory.lazy_free.free(
                     job_thread
                         .run(move || assignment::start_over(&reborn))
                         .await
@@ -238,7 +237,7 @@ impl ControlLink<'_> {
                 // The NameNode sends no configuration when it has lost its own: it asks the nodes for theirs.
                 if let Some(config) = config {
                     let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
-                    free(applied.map_err(|error| broken(&error))?);
+                    self.node.memory.lazy_free.free(applied.map_err(|error| broken(&error))?);
                 }
                 *self.linked_address = address;
                 Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
@@ -534,7 +533,7 @@ impl ControlLink<'_> {
     fn configured(&self, dropped: Vec<DetachedEntries>) {
         let entries: usize = dropped.iter().map(DetachedEntries::len).sum();
         stats::add(&self.node.migration.entries_dropped, entries as u64);
-        free(dropped);
+        self.node.memory.lazy_free.free(dropped);
         let view = self.node.topology.view();
         self.node.migration.sockets.retain(|target| view.knows(target));
         self.node.migration.scripts_sent.lock().retain(|target, _| view.is_in_service(target));
