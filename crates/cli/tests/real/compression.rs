@@ -120,6 +120,23 @@ fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary()
 }
 
 #[test]
+fn a_node_compresses_for_the_replicas_of_an_absent_node_only_after_the_rebuild_delay() {
+    let mut cluster = Cluster::start_with(3, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
+    let [first, second, third] = cluster.ports()[..] else { unreachable!("three nodes") };
+    fill(&cluster, "");
+    cluster.take_node(third).kill();
+    // The replicas would fit if the nodes compressed them.
+    wait::until("a node refuses replicas", WITHIN, || {
+        cluster.namenode().log().contains("it has no memory for")
+    });
+    let client = &mut Client::connect(first);
+    assert_eq!(call(client, "CONFIG SET replica-rebuild-delay 0"), Value::ok());
+    cluster.settle();
+    cluster.take_node(second).kill();
+    assert_eq!(count_checked(first), KEYS);
+}
+
+#[test]
 fn a_hot_value_becomes_plain_and_reads_evict_nothing() {
     let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];

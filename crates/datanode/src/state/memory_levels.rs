@@ -64,6 +64,9 @@ ascending! {
     AMPLE_FOR_PLAIN_VALUES = Below(4);
     /// Without eviction, the largest writes are refused from here on. Smaller ones still fit, so workers can finish their jobs.
     LARGE_WRITE_REFUSAL = Below(8);
+    /// While another node is absent, a node with compressed values accepts replacement replicas only up to this level. It is below
+    /// `COMPRESSION`, so the memory that compression can still free is left for writes.
+    FULL_SYNC_WITHOUT_COMPRESSION = Below(8);
     /// `annulet status` reports a node as full if its unevictable keys reach this level.
     REPORTED_AS_FULL = Percent(90);
     /// Cold strings are compressed above this level.

@@ -121,6 +121,14 @@ impl<'a> MemoryReservation<'a> {
         self.granted_bytes.saturating_sub(self.memory_bytes)
     }
 
+    /// Returns whether this batch replaces a missing replica and must fit into free memory. The NameNode orders such batches while it
+    /// waits for a node to return.
+    fn stands_in_for_absent_node(&self) -> bool {
+        let view = self.node.topology.view();
+        !self.may_evict
+            && self.slots.iter().any(|slot| view.replicas(slot).len() < view.policy().replicas)
+    }
+
     /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
     fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
         // Read before and after the capacity, since the spiller may change it in between.
@@ -129,7 +137,13 @@ impl<'a> MemoryReservation<'a> {
         self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
         let mut limit = capacity.limit_bytes(self.overcommit_bytes);
         if self.kind == MigrationKind::FullSync {
-            limit = levels::FULL_SYNC.of(limit);
+            // On a node that spills, `limit` includes the spill file, so the lower level would not keep any memory free.
+            let relies_on_compression =
+                self.node.memory.compression.state.values() > 0 && !self.relies_on_spilling;
+            limit = match relies_on_compression && self.stands_in_for_absent_node() {
+                true => levels::FULL_SYNC_WITHOUT_COMPRESSION.of(limit),
+                false => levels::FULL_SYNC.of(limit),
+            };
         }
         let mut used = capacity.used_bytes();
         // Other reservations do not count here, since the batch can wait for them to end.
