@@ -162,9 +162,12 @@ fn apply(
     let learn = |settings: &Settings, nodes_on_machine: u64| {
         // The lock is held to the end, so that another thread cannot apply older settings afterwards.
         let mut stored = stored_settings.lock();
-        stored.learn(&settings.filtered(settings::controls_eviction));
-        persistence.loaded_nodes_on_machine.store(nodes_on_machine, Relaxed);
-        settings::assume_eviction_settings(node, &stored);
+        let has_learned = !stored.learn(&settings.filtered(settings::controls_eviction)).is_empty();
+        let nodes_before = persistence.loaded_nodes_on_machine.swap(nodes_on_machine, Relaxed);
+        // Applying the same settings again would end the compression that `check_memory` may have turned on.
+        if has_learned || nodes_before != nodes_on_machine {
+            settings::assume_eviction_settings(node, &stored);
+        }
     };
     match record {
         Record::Changes { slot, sequence, effects } => {
