@@ -70,7 +70,7 @@ pub(crate) struct Compression {
     /// Whether the latest pass may have left an unevictable key with a compressed value.
     has_unevictable_values: AtomicBool,
     /// The memory that all passes have freed, in bytes.
-    freed_bytes: AtomicU64,
+    pub(crate) freed_bytes: AtomicU64,
     /// The value of `freed_bytes` at which all imports that wait now have their room.
     claimed_bytes: AtomicU64,
     /// The number of rounds in all passes.

@@ -109,6 +109,8 @@ ascending! {
     DEFRAG = Share(12);
     /// Entries are defragmented at once above this level.
     DEFRAG_URGENT = Share(10);
+    /// A node that compresses while it loads its data directory stops to defragment when the fragmentation has grown by this much.
+    DEFRAG_WHILE_LOADING = Share(6);
     /// On a node with compressed values, up to this much more is tolerated.
     WASTE_OF_COMPRESSION = Share(4);
     /// At most this much counts towards `maxmemory`.

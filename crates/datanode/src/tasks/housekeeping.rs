@@ -310,7 +310,8 @@ pub(super) fn start_defrag(node: &Arc<Node>) -> tokio::sync::oneshot::Receiver<(
     ended
 }
 
-fn defrag(node: &Arc<Node>) -> usize {
+/// Defragments all entries, and returns their number. Blocks the calling thread.
+pub(super) fn defrag(node: &Arc<Node>) -> usize {
     let mut total = 0;
     let mut from = Some((Slot::FIRST, 0));
     while let Some(next) = from {

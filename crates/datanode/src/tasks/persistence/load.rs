@@ -21,6 +21,7 @@ use crate::memory::{compression, spill};
 use crate::node::Node;
 use crate::reconfiguration::{assignment, settings};
 use crate::state::memory_levels as levels;
+use crate::tasks::housekeeping;
 
 /// How often the progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,7 +54,7 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), PersistenceError> {
     Ok(())
 }
 
-fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceError> {
+fn read(node: &Arc<Node>, persistence: &Persistence) -> Result<LogEnd, PersistenceError> {
     let log = &persistence.log;
     let started_ms = clock::boot_millis();
     let now = UnixMillis(clock::unix_millis());
@@ -66,11 +67,13 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     let stored_settings = Mutex::default();
     let overflow = OnceLock::new();
     let checked_bytes = AtomicU64::new(0);
+    let fragmentation = LoadFragmentation::default();
     let load_record = |record: Record<'_>| {
         if !node.lifecycle.is_loading() {
             return Err(RecordError::NoCluster);
         }
         apply(node, persistence, &stored_settings, record, now)?;
+        fragmentation.limit(node);
         let fits = check_spill_disk(node).and_then(|()| check_memory(node, &checked_bytes));
         Ok(fits.inspect_err(|error| _ = overflow.set(error.clone()))?)
     };
@@ -113,6 +116,36 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     let took_ms = clock::boot_millis() - started_ms;
     tracing::info!("loaded {keys} keys in {slots} slots from {path} in {took_ms} ms");
     Ok(end)
+}
+
+/// The fragmentation that compression causes during a load. The background defragmentation is slower than a load, so the node would
+/// run out of memory, or evict keys as soon as it serves.
+#[derive(Default)]
+struct LoadFragmentation {
+    /// The value of `Compression::freed_bytes` at the latest check.
+    checked_bytes: AtomicU64,
+    /// The fragmentation in bytes that the latest defragmentation has left.
+    left_bytes: Mutex<u64>,
+}
+
+impl LoadFragmentation {
+    /// Defragments all entries if that is due. The other threads of the load wait here meanwhile.
+    fn limit(&self, node: &Arc<Node>) {
+        let freed_bytes = node.memory.compression.freed_bytes.load(Relaxed);
+        if freed_bytes < self.checked_bytes.load(Relaxed) + MEMORY_CHECK_BYTES {
+            return;
+        }
+        let mut left_bytes = self.left_bytes.lock();
+        if process::fragmentation_bytes()
+            > *left_bytes + levels::DEFRAG_WHILE_LOADING.of(node.memory.max())
+        {
+            housekeeping::defrag(node);
+            process::release_free_memory();
+            *left_bytes = process::fragmentation_bytes();
+        }
+        // This comes last, so that the other threads reach the lock during a defragmentation.
+        self.checked_bytes.store(freed_bytes, Relaxed);
+    }
 }
 
 /// Returns an error if values pile up in memory because the spill file has failed before it has reached `spill_max`. Going on would
