@@ -210,11 +210,14 @@ impl Memory {
         let may_waste =
             !self.settings.initial.shares_process && used >= levels::WASTE_MEASURED.of(max);
         let now = if may_waste { now } else { 0 };
-        let makes_holes = self.durability.resync_backlogs.bytes() > 0 || self.max_is_interim();
+        let makes_holes = self.durability.resync_backlogs.bytes() > 0
+            || self.max_is_interim()
+            || self.falling_max.load(Relaxed) > 0;
         let has_recent_holes = resident.has_recent_holes(makes_holes, clock::boot_millis());
         // Compression leaves holes between the plain values that stay, which the defragmentation closes. They cost no key meanwhile, unless
-        // the system is about to run out of memory.
-        let holes = self.compression.state.saved_bytes().min(levels::WASTE_OF_COMPRESSION.of(max));
+        // the system is about to run out of memory. A value that shrinks by an eighth leaves a hole of eight times the saving.
+        let holes =
+            (8 * self.compression.state.saved_bytes()).min(levels::WASTE_OF_COMPRESSION.of(max));
         let danger =
             now.saturating_sub(levels::SYSTEM_LIMIT.of(self.budget_inputs.lock().node_bytes));
         let counted = |waste: u64| waste.saturating_sub(holes).max(danger.min(waste));
