@@ -75,6 +75,8 @@ pub(crate) struct Memory {
     max: AtomicU64,
     /// The most bytes by which the copy of a database may raise the limit: see [`mode_switch`].
     copy_allowance_max: AtomicU64,
+    /// The limit in bytes while it [falls gradually](Self::lower_limit_gradually) to a lower `maxmemory`; 0: none.
+    falling_max: AtomicU64,
     /// See [`Self::nominal_max`].
     nominal_max: AtomicU64,
     /// The bytes in use below which every write fits.
@@ -203,6 +205,7 @@ impl Memory {
             awaits_expiry: AtomicBool::new(false),
             accesses_reported_until: AtomicU64::new(clock::unix_millis()),
             has_imported: AtomicBool::new(false),
+            falling_max: AtomicU64::new(0),
             has_run_short: AtomicBool::new(false),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
@@ -224,12 +227,21 @@ impl Memory {
     }
 
     /// Returns the limit that is in effect, in bytes; 0: none. It is higher than `maxmemory` while a database is being copied, and
-    /// while the node [compresses its way down](Self::compress_before_evicting) to a lower `maxmemory`.
+    /// while the node [adapts](Self::adapt_to_limit) to a lower `maxmemory`.
     pub(crate) fn max(&self) -> u64 {
         match self.with_copy_allowance(self.configured_max()) {
             0 => 0,
-            max => max.max(self.compression.interim_max.load(Relaxed)),
+            max => max
+                .max(self.compression.interim_max.load(Relaxed))
+                .max(self.falling_max.load(Relaxed)),
         }
+    }
+
+    /// Keeps a higher limit for a while if the keys exceed `maxmemory`, so that no more of them are evicted than necessary. To be called
+    /// after `maxmemory` or a policy has changed, before the settings are unlocked: eviction reads the limit under that lock.
+    pub(crate) fn adapt_to_limit(&self) {
+        self.compress_before_evicting();
+        self.lower_limit_gradually();
     }
 
     /// Returns `maxmemory` in bytes; 0: none.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::database_modes::{call, count_keys};
 use crate::databases::database_owner;
 use crate::support::cluster::{
     CLUSTER, Cluster, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, info, text,
@@ -109,4 +110,24 @@ fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client_unless_t
     wait::until("it closes its clients", TIMEOUT, || {
         cluster.node(replica).log().contains("all slots migrated; closing clients")
     });
+}
+
+#[test]
+fn halving_maxmemory_does_not_empty_a_cache_with_replicas() {
+    const KEYS: usize = 40_000;
+    let cluster = Cluster::start_with(3, &[ONE_REPLICA]);
+    let ports = cluster.ports();
+    let mut client = Client::connect(ports[0]);
+    let value = "v".repeat(1000);
+    let requests = (0..KEYS).map(|it| vec!["SET".to_owned(), format!("k{it}"), value.clone()]);
+    for requests in Vec::from_iter(requests).chunks(100) {
+        assert!(client.pipeline(requests).iter().all(|reply| *reply == Value::ok()));
+    }
+    let used_bytes = |port: &u16| info(*port, "used_memory_dataset");
+    let limit = used_bytes(&ports[0]) / 2;
+    let command = format!("CONFIG SET maxmemory-policy allkeys-lru maxmemory {limit}");
+    assert_eq!(call(&mut client, &command), Value::ok());
+    wait::until("the keys fit", TIMEOUT, || ports.iter().all(|port| used_bytes(port) <= limit));
+    let keys = count_keys(ports[0], 0);
+    assert!(keys > KEYS / 4, "only {keys} keys are left");
 }

@@ -49,7 +49,8 @@ impl Memory {
             if self.clients.pause.is_on(clock::unix_millis()) {
                 continue;
             }
-            if shared_eviction.run(self) {
+            let is_falling = self.step_falling_limit();
+            if shared_eviction.run(self) || is_falling {
                 active_at = woken_at;
             }
             let max = self.max();

@@ -177,11 +177,13 @@ impl Memory {
     }
 
     /// Raises the limit to the memory in use if that exceeds `maxmemory` and can be compressed. The limit then falls with each saved
-    /// byte. To be called after `maxmemory` or a policy has changed, before the settings are unlocked: eviction reads the limit under that lock.
-    pub(crate) fn compress_before_evicting(&self) {
+    /// byte.
+    pub(super) fn compress_before_evicting(&self) {
         let max = self.configured_max();
         let used_bytes = self.slots.keyspace().used_bytes();
+        // The eager test mode runs no passes, so nothing would lower the limit again.
         let compresses = used_bytes > max
+            && !self.settings.initial.compress_eagerly
             && may_compress(self)
             && self.slots.keyspace().has_compressible_values();
         let interim_max = if compresses { interim_max_for(used_bytes) } else { 0 };
@@ -226,6 +228,14 @@ impl Memory {
             .min(target)
             .saturating_sub(counted_bytes + step_bytes.max(PROMOTION_MARGIN_BYTES_MIN));
         state.set_promotion_credit(room_bytes.min(step_bytes), is_ample);
+    }
+
+    /// Ends the interim limit. Keys that still exceed `maxmemory` are then evicted, gradually if the cache has replicas.
+    fn end_interim_limit(&self) {
+        // CONFIG SET changes both limits under this lock, and eviction reads them under it. No holder waits for the compression.
+        let _settings = self.settings.current.lock();
+        self.lower_limit_gradually();
+        self.compression.interim_max.store(0, Relaxed);
     }
 
     /// Returns whether the node is [compressing its way down](Self::compress_before_evicting) to `maxmemory`.
@@ -340,7 +350,7 @@ impl CompressionWork {
             );
         }
         if is_interim && !compresses {
-            compression.interim_max.store(0, Relaxed);
+            memory.end_interim_limit();
         }
         let is_interim = is_interim && compresses;
         // A pass begins anew when its purpose changes, because it must visit all slots for the new purpose.
@@ -419,7 +429,7 @@ impl CompressionWork {
         };
         compression.due_at_bytes.store(due_at_bytes, Relaxed);
         if pass.is_interim && due_at_bytes > 0 {
-            compression.interim_max.store(0, Relaxed);
+            memory.end_interim_limit();
         }
     }
 }

@@ -59,13 +59,13 @@ impl Memory {
         bytes
     }
 
-    /// Raises the limit for hidden keys of this many `bytes`, and for nothing else. With 0, the limit is `maxmemory` again.
+    /// Raises the limit for hidden keys of this many `bytes`, and for nothing else. With 0, the limit returns to `maxmemory`.
     pub(crate) fn allow_for_hidden_keys(&self, bytes: u64) {
         // Eviction reads the limit under this lock.
         let settings = self.settings.current.lock();
         self.slots.keyspace().set_copy_bytes(bytes);
         if self.copy_allowance_max.swap(bytes, Relaxed) != bytes {
-            self.compress_before_evicting();
+            self.adapt_to_limit();
             drop(settings);
             self.update_budget_for_copy();
         }
@@ -126,7 +126,9 @@ impl Memory {
 
     /// Takes the memory of the copy from the budget for buffers. To be called regularly while the copy grows.
     pub(crate) fn update_budget_for_copy(&self) {
-        self.update_budget(|inputs| inputs.maxmemory = self.max());
+        self.update_budget(|inputs| {
+            inputs.maxmemory = self.with_copy_allowance(self.configured_max())
+        });
     }
 
     /// Returns whether the deletion of hidden keys may have fragmented enough memory to count towards `maxmemory`. The hidden keys that are

@@ -4,16 +4,56 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_net::{clock, random, task};
+use annulet_net::{clock, process, random, task};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{DbKind, EvictionRule, Evictor};
 
 use super::Memory;
 use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
-use super::{EvictionPolicy, TIME_SLICE_MS, spill};
+use super::{EvictionPolicy, TIME_SLICE_MS, USABLE_BYTES_MIN, is_always_full, spill};
 use crate::durability::replication::memory_pressure::MemoryPressure;
 use crate::state::memory_levels as levels;
+
+/// A falling limit loses 1/256 in each step of the background eviction, and so it halves in about two seconds.
+const FALLING_STEP_SHARE: u64 = 256;
+/// While the keys exceed a falling limit, it falls eight times more slowly. It must not stop, because the keys may be unevictable.
+const SLOW_FALLING_STEP_SHARE: u64 = 8 * FALLING_STEP_SHARE;
+
+impl Memory {
+    /// Sets the limit to the memory in use if a cache with replicas exceeds `maxmemory` by more than 1/16. The limit then falls in steps.
+    ///
+    /// Otherwise the node would evict its whole excess from its own keys, while the owners of its replicas evict for the same excess.
+    /// Halving `maxmemory` would then empty the cache.
+    pub(super) fn lower_limit_gradually(&self) {
+        let max = self.with_copy_allowance(self.configured_max());
+        let keyspace = self.slots.keyspace();
+        let never_evicted =
+            DbKind::ALL.into_iter().filter(|kind| self.policy(*kind).rule().is_none());
+        let falls = max > 0
+            && !is_always_full(max)
+            && self.durability.replication.is_enabled()
+            && keyspace.used_bytes() > levels::EVICTION_FOR_REPLICAS.of(max)
+            && never_evicted.map(|kind| keyspace.used_bytes_of(kind)).sum::<u64>() < max;
+        let limit =
+            keyspace.used_bytes().min(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()));
+        self.falling_max.store(if falls { limit } else { 0 }, Relaxed);
+    }
+
+    /// Lowers a falling limit by one step. Returns false if the limit is not falling.
+    pub(super) fn step_falling_limit(&self) -> bool {
+        let lowered = |limit: u64| {
+            if limit == 0 {
+                return None;
+            }
+            let fits = self.slots.keyspace().used_bytes() <= limit;
+            let next =
+                limit - limit / if fits { FALLING_STEP_SHARE } else { SLOW_FALLING_STEP_SHARE };
+            Some(if next > self.configured_max().max(USABLE_BYTES_MIN) { next } else { 0 })
+        };
+        self.falling_max.fetch_update(Relaxed, Relaxed, lowered).is_ok()
+    }
+}
 
 /// Returns whether the node has no room for a new replica.
 pub(crate) fn is_too_full_for_replica(memory: &Memory) -> bool {

@@ -28,7 +28,7 @@ const TOLERATED_BYTES_MIN: u64 = 8_000_000;
 const SAMPLES: usize = 4;
 /// While scripts or resync backlogs hold temporary memory, only fragmentation that lasts this many milliseconds counts.
 const WINDOW_MS: u64 = 30_000;
-/// Resync backlogs, and compressing many values at once, leave holes between the entries. These count as temporary memory for this many
+/// Resync backlogs, and compressing or evicting many values at once, leave holes between the entries. These count as temporary memory for this many
 /// milliseconds, in which the defragmentation closes them. Evicting keys for those holes would only make more of them.
 const RECENT_HOLES_MS: u64 = 10_000;
 

@@ -15,7 +15,7 @@ pub(super) struct MemoryUsage {
     pub(super) unsharded: u64,
     /// Bytes that removed keys have left unused in resident pages.
     pub(super) wasted: u64,
-    /// The setting `maxmemory` in bytes; 0: there is no limit.
+    /// The [limit in effect](Memory::max) in bytes; 0: there is no limit.
     pub(super) max: u64,
     /// The eviction policies, by [`DbKind`].
     pub(super) policies: [EvictionPolicy; 2],

@@ -399,7 +399,7 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
         outcomes.push((name, value, outcome));
     }
     if values.iter().any(|(name, _)| controls_eviction(name)) {
-        node.memory.compress_before_evicting();
+        node.memory.adapt_to_limit();
     }
     // Writes that evict and acknowledgements of replicas take the lock, so it must not wait for a slow log.
     drop(current);

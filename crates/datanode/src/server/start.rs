@@ -451,7 +451,7 @@ async fn open(
         {
             let settings = node.settings.current.lock();
             node.memory.set_limit(&settings);
-            node.memory.compress_before_evicting();
+            node.memory.adapt_to_limit();
         }
         node.memory.warn_of_little_room();
         settings::warn_of_overrides(&node);
