@@ -1,13 +1,13 @@
 //! What `backup`, `restore`, `import` and `export` share. They are clients of one DataNode (docs/decisions/0057).
 
 pub(crate) mod args;
+pub(crate) mod compression;
 pub(crate) mod databases;
 pub(crate) mod deadlines;
 pub(crate) mod differences;
 pub(crate) mod functions;
 pub(crate) mod load;
 pub(crate) mod loss;
-pub(crate) mod pacing;
 pub(crate) mod replica;
 pub(crate) mod skipped_keys;
 pub(crate) mod source;

@@ -9,10 +9,10 @@ use annulet_net::clock;
 use crate::error::{CliError, CliResult};
 use crate::output::{self, count};
 use crate::transfer::args::{LoadArgs, RestoreArgs};
+use crate::transfer::compression::CompressionPacer;
 use crate::transfer::databases::DatabaseMap;
 use crate::transfer::load::{self, LoadedKeys, RdbFile};
 use crate::transfer::loss::{LossCounters, eviction_error};
-use crate::transfer::pacing::CompressionPacer;
 use crate::transfer::target::Target;
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, deadlines};
 

@@ -9,10 +9,10 @@ use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent
 use annulet_net::clock;
 
 use super::args::LoadArgs;
+use super::compression::{CompressionEstimate, CompressionPacer};
 use super::databases::{DatabaseMap, NO_SUCH_DATABASE};
 use super::functions::SourceLibraries;
 use super::loss::LossCounters;
-use super::pacing::CompressionPacer;
 use super::skipped_keys::SkippedKeys;
 use super::target::{KeyCounts, Target};
 use super::{StopRequest, deadlines, info_field};
@@ -50,8 +50,8 @@ pub(crate) struct CheckReport {
     databases_with_keys: BTreeSet<u64>,
     /// A lower bound of the memory that the loaded keys take, in bytes.
     memory_bytes_min: u64,
-    /// The part of those bytes that compression may save, by target database and by whether the keys have a deadline.
-    compressible_bytes: BTreeMap<(u8, bool), u64>,
+    /// What compression may save, by target database and by whether the keys have a deadline.
+    compression: BTreeMap<(u8, bool), CompressionEstimate>,
 }
 
 impl CheckReport {
@@ -78,23 +78,23 @@ impl CheckReport {
         )))
     }
 
-    /// Fails if the keys cannot fit into the nodes, even if they compress well.
+    /// Fails if the keys cannot fit into the nodes, even with compression.
     async fn check_capacity(&self, target: &mut Target, args: &LoadArgs) -> CliResult {
         let LossCounters { capacity_bytes, compressing_nodes, .. } =
             LossCounters::read(&args.node, target).await?;
-        let mut evictable_bytes = 0;
-        for (&(db, has_deadline), bytes) in &self.compressible_bytes {
+        let mut saved_bytes = 0;
+        for (&(db, has_deadline), estimate) in &self.compression {
             // INFO shows the policy of the selected database. Only keys that it may evict are compressed.
             target.select(db);
             let info = target.checked_info().await?;
             let policy = info_field(&info, "maxmemory_policy").unwrap_or_default();
             if policy.starts_with("allkeys") || has_deadline && policy.starts_with("volatile") {
-                evictable_bytes += bytes;
+                saved_bytes += estimate.saved_bytes();
             }
         }
         let saved_bytes_max =
             compressing_nodes.iter().map(|node| node.saved_bytes_max).fold(0, u64::saturating_add);
-        let needed_bytes = self.memory_bytes_min - evictable_bytes.min(saved_bytes_max);
+        let needed_bytes = self.memory_bytes_min.saturating_sub(saved_bytes.min(saved_bytes_max));
         if needed_bytes <= capacity_bytes {
             return Ok(());
         }
@@ -199,7 +199,15 @@ impl RdbFile {
                         continue;
                     }
                     let bytes = key.memory_bytes_min();
-                    let compressible_bytes = key.compressible_bytes();
+                    let is_live =
+                        key.expires_at.is_none_or(|deadline| deadline > now.cast_signed());
+                    if let Some(db) = databases.target(key.db).filter(|_| is_live) {
+                        report
+                            .compression
+                            .entry((db, key.expires_at.is_some()))
+                            .or_default()
+                            .add(&key);
+                    }
                     let has_ids = has_idempotent_ids(&key.payload);
                     let reason = match plan(&mut key, databases, self.is_import) {
                         Ok(None) => {
@@ -208,12 +216,8 @@ impl RdbFile {
                             continue;
                         }
                         Ok(Some((db, _))) => {
-                            if key.expires_at.is_none_or(|deadline| deadline > now.cast_signed()) {
+                            if is_live {
                                 report.memory_bytes_min += bytes;
-                                *report
-                                    .compressible_bytes
-                                    .entry((db, key.expires_at.is_some()))
-                                    .or_default() += compressible_bytes;
                                 digest = digest.wrapping_add(hasher.hash_one((db, &key.key)));
                             }
                             if !has_ids {
@@ -251,6 +255,8 @@ impl RdbFile {
         let mut pass = self.pass("loading")?;
         while let Some(record) = pass.next(stop)? {
             let RdbRecord::Key(mut key) = record else { continue };
+            // A string that the file has compressed takes more memory than its command.
+            let string_bytes = key.string_length();
             let Ok(Some((db, plan))) = plan(&mut key, &target.databases, self.is_import) else {
                 continue;
             };
@@ -263,9 +269,10 @@ impl RdbFile {
                 loaded.has_values_in_parts |= index > 0;
                 deadlines::suspend(&mut words, self.is_import)
                     .map_err(|reason| self.failed(reason))?;
-                let bytes: usize = words.iter().map(|word| word.len()).sum();
+                let bytes = words.iter().map(|word| word.len() as u64).sum::<u64>();
                 target.push(db, words).await?;
-                pacer.pace(target, bytes as u64, stop).await?;
+                let plain_bytes = string_bytes.filter(|_| index == 0).unwrap_or(0);
+                pacer.pace(target, bytes.max(plain_bytes), stop).await?;
             }
         }
         target.send_queue().await.map(drop)

@@ -1,6 +1,8 @@
 //! Full nodes that compress their cold strings.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
+use std::process::Output;
 use std::time::Duration;
 
 use crate::database_modes::{call, count_keys};
@@ -17,17 +19,25 @@ const SMALL_MEMORY: Variable = ("ANNULET_DATANODE__MAXMEMORY", "16mb");
 const KEYS: usize = 15_000;
 const PIPELINE: usize = 100;
 
+fn mixed(seed: usize) -> u64 {
+    (seed as u64 + 1)
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        .rotate_left(31)
+        .wrapping_mul(0xd6e8_feb8_6659_fd93)
+}
+
 /// Returns a record of about 2,000 bytes that shrinks about fourfold.
 fn value(number: usize) -> String {
-    let mixed = |seed: usize| {
-        (seed as u64 + 1)
-            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
-            .rotate_left(31)
-            .wrapping_mul(0xd6e8_feb8_6659_fd93)
-    };
     (0..80)
         .map(|field| format!("\"{:x}\":{},", mixed(field), mixed(80 * number + field) % 10_000))
         .collect()
+}
+
+/// Returns 2,000 characters that shrink only by a quarter, like the Base64 of encrypted data.
+fn random_text(number: usize) -> String {
+    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+    let bytes = (0..250).flat_map(|it| hasher.hash_one((number, it)).to_le_bytes());
+    bytes.map(|byte| char::from(b'0' + byte % 64)).collect()
 }
 
 fn pipeline(
@@ -101,6 +111,23 @@ fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drai
 }
 
 #[test]
+fn a_node_compresses_for_the_replicas_of_an_absent_node_only_after_the_rebuild_delay() {
+    let mut cluster = Cluster::start_with(3, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
+    let [first, second, third] = cluster.ports()[..] else { unreachable!("three nodes") };
+    fill(&cluster, "");
+    cluster.take_node(third).kill();
+    // The replicas would fit if the nodes compressed them.
+    wait::until("a node refuses replicas", WITHIN, || {
+        cluster.namenode().log().contains("it has no memory for")
+    });
+    let client = &mut Client::connect(first);
+    assert_eq!(call(client, "CONFIG SET replica-rebuild-delay 0"), Value::ok());
+    cluster.settle();
+    cluster.take_node(second).kill();
+    assert_eq!(count_checked(first), KEYS);
+}
+
+#[test]
 fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary() {
     let cluster = Cluster::start_with(1, &[COMPRESSION, ("ANNULET_DATANODE__MAXMEMORY", "0")]);
     let port = cluster.ports()[0];
@@ -117,23 +144,6 @@ fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary()
     assert_eq!(call(client, "CONFIG SET compression no"), Value::ok());
     pipeline(client, 0..KEYS, |it| format!("SET k{it} {}", value(it)));
     assert!(count_checked(port) < KEYS * 2 / 3 && info(port, "compressed_values") == 0);
-}
-
-#[test]
-fn a_node_compresses_for_the_replicas_of_an_absent_node_only_after_the_rebuild_delay() {
-    let mut cluster = Cluster::start_with(3, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
-    let [first, second, third] = cluster.ports()[..] else { unreachable!("three nodes") };
-    fill(&cluster, "");
-    cluster.take_node(third).kill();
-    // The replicas would fit if the nodes compressed them.
-    wait::until("a node refuses replicas", WITHIN, || {
-        cluster.namenode().log().contains("it has no memory for")
-    });
-    let client = &mut Client::connect(first);
-    assert_eq!(call(client, "CONFIG SET replica-rebuild-delay 0"), Value::ok());
-    cluster.settle();
-    cluster.take_node(second).kill();
-    assert_eq!(count_checked(first), KEYS);
 }
 
 #[test]
@@ -262,21 +272,78 @@ fn a_node_that_has_missed_a_stricter_policy_keeps_its_keys_within_its_limit() {
     assert_eq!(count_keys(port, 0), KEYS);
 }
 
+/// Runs `annulet backup` or `annulet restore` with a file in the cluster's directory.
+fn transfer(cluster: &Cluster, arguments: &[&str]) -> Output {
+    let mut command = annulet();
+    command.args(arguments).args(["dump.rdb", "--node", &address(cluster.ports()[0])]);
+    command.current_dir(cluster.directory.path()).output().expect("annulet starts")
+}
+
 #[test]
 fn a_backup_is_restored_into_the_memory_that_it_came_from_unless_its_keys_cannot_be_evicted() {
     let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
-    let transfer = |arguments: &[&str]| {
-        let mut command = annulet();
-        command.args(arguments).args(["dump.rdb", "--node", &address(port)]);
-        command.current_dir(cluster.directory.path()).output().expect("annulet starts")
-    };
     for arguments in [&["backup"][..], &["restore", "--flush"]] {
-        let output = transfer(arguments);
+        let output = transfer(&cluster, arguments);
         assert!(output.status.success(), "{}", text(&output));
     }
     assert_eq!(count_checked(port), KEYS);
-    let refusal = text(&transfer(&["restore", "--db", "0:1"]));
+    let refusal = text(&transfer(&cluster, &["restore", "--db", "0:1"]));
     assert!(refusal.contains("the keys need at least"), "{refusal}");
+}
+
+#[test]
+fn a_backup_whose_values_shrink_too_little_is_refused_before_the_flush() {
+    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let port = cluster.ports()[0];
+    let set_maxmemory = |limit| {
+        assert_eq!(
+            call(&mut Client::connect(port), &format!("CONFIG SET maxmemory {limit}")),
+            Value::ok()
+        );
+    };
+    set_maxmemory("64mb");
+    pipeline(&mut Client::connect(port), 0..KEYS, |it| format!("SET k{it} {}", random_text(it)));
+    assert!(transfer(&cluster, &["backup"]).status.success());
+    assert_eq!(call(&mut Client::connect(port), "FLUSHALL"), Value::ok());
+    set_maxmemory("16mb");
+    assert_eq!(call(&mut Client::connect(port), "SET kept 1"), Value::ok());
+    let refusal = text(&transfer(&cluster, &["restore", "--flush"]));
+    assert!(refusal.contains("the keys need at least"), "{refusal}");
+    assert_eq!(count_keys(port, 0), 1);
+}
+
+#[test]
+fn a_file_of_redis_is_judged_by_the_plain_length_of_its_live_strings() {
+    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let length = |bytes: usize| (0x4000 | bytes as u16).to_be_bytes();
+    let restore = |keys: usize| {
+        let mut file = b"REDIS0011".to_vec();
+        for number in 0..keys {
+            // The LZF of 256 bytes, and seven copies of 264 bytes from 256 bytes before.
+            let mut lzf = Vec::new();
+            for literals in value(number).as_bytes()[..256].chunks(32) {
+                lzf.extend([&[31], literals].concat());
+            }
+            lzf.extend([0xe0, 255, 255].repeat(7));
+            file.extend(format!("\0\x06k{number:05}").bytes());
+            file.extend([&[0xc3][..], &length(lzf.len()), &length(256 + 7 * 264), &lzf].concat());
+        }
+        // These keys have expired in 1970.
+        for number in 0..2 * KEYS {
+            file.extend([0xfc, 1, 0, 0, 0, 0, 0, 0, 0]);
+            file.extend(format!("\0\x06e{number:05}").bytes());
+            file.extend([&length(2000), random_text(number).as_bytes()].concat());
+        }
+        file.extend([0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
+        std::fs::write(cluster.directory.path().join("dump.rdb"), file)
+            .expect("the file is written");
+        transfer(&cluster, &["restore", "--flush"])
+    };
+    let output = restore(KEYS);
+    assert!(output.status.success(), "{}", text(&output));
+    let refusal = text(&restore(3 * KEYS));
+    assert!(refusal.contains("the keys need at least"), "{refusal}");
+    assert_eq!(count_keys(cluster.ports()[0], 0), KEYS);
 }

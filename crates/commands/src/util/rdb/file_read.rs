@@ -7,6 +7,7 @@
 //!
 //! The reader only finds the end of each value, and returns its bytes as a payload for RESTORE.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufRead, Read};
@@ -70,9 +71,9 @@ pub struct RdbKey {
 impl RdbKey {
     /// Returns a lower bound of the memory that the key takes on a node, in bytes.
     pub fn memory_bytes_min(&self) -> u64 {
-        let encoded = self.payload.len().saturating_sub(2 * super::FOOTER_BYTES);
+        let encoded = self.payload.len().saturating_sub(2 * super::FOOTER_BYTES) as u64;
         let value = match self.payload.first().copied() {
-            Some(types::STRING) => encoded,
+            Some(types::STRING) => self.string_length().unwrap_or(0),
             // A file may repeat the names of fields with each entry.
             Some(
                 types::STREAM_V1
@@ -84,17 +85,18 @@ impl RdbKey {
             // A file may need more bytes for lengths and scores than a node.
             _ => encoded / 2,
         };
-        (self.key.len() + value) as u64
+        self.key.len() as u64 + value
     }
 
-    /// Returns the part of [those bytes](Self::memory_bytes_min) that belongs to a string which a full node may compress.
-    pub fn compressible_bytes(&self) -> u64 {
-        match self.payload.first() == Some(&types::STRING)
-            && annulet_store::looks_compressible(&self.payload)
-        {
-            true => self.memory_bytes_min() - self.key.len() as u64,
-            false => 0,
-        }
+    /// Returns the value if it is a valid string.
+    pub fn string(&self) -> Option<Cow<'_, [u8]>> {
+        let encoded = self.payload.strip_prefix(&[types::STRING])?;
+        PayloadReader::new(encoded).string(&SizeLimit::new(encoded, 0))
+    }
+
+    /// Returns the length of the value in bytes if it is a string, without decompressing it. An integer counts as 0.
+    pub fn string_length(&self) -> Option<u64> {
+        PayloadReader::new(self.payload.strip_prefix(&[types::STRING])?).string_length()
     }
 }
 

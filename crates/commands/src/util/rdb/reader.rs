@@ -73,6 +73,16 @@ impl<'a> PayloadReader<'a> {
         }
     }
 
+    /// Reads the header of a string, and returns its length after decompression. An integer counts as 0.
+    pub(super) fn string_length(&mut self) -> Option<u64> {
+        let length = match self.length()? {
+            LengthEncoding::Number(length) => length,
+            LengthEncoding::Special(3) => self.number().and_then(|_| self.number())?,
+            LengthEncoding::Special(_) => 0,
+        };
+        (length <= STRING_BYTES_MAX as u64).then_some(length)
+    }
+
     fn length(&mut self) -> Option<LengthEncoding> {
         let first = self.byte()?;
         let low = first & 0x3f;
