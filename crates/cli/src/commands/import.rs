@@ -230,6 +230,7 @@ impl Import<'_> {
         for snapshot in snapshots {
             snapshot.load(&mut self.target, &mut pacer, i64::MIN, &mut loaded, self.stop).await?;
         }
+        LossCounters::wait_for_delayed_evictions(&self.args.load.node, &mut self.target).await?;
         counters.check(&self.args.load.node, &mut self.target).await?;
         self.target.check_counts(&loaded.counts, false).await?;
         if !self.args.once {

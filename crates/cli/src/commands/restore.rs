@@ -67,6 +67,7 @@ async fn fill(
         let now_ms = earliest_time(target).await;
         file.load(target, &mut pacer, now_ms, &mut loaded, stop).await?;
     }
+    LossCounters::wait_for_delayed_evictions(&args.node, target).await?;
     let evicting = counters.evicting_node(&args.node, target).await?;
     match &evicting {
         None => {}

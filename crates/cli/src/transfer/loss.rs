@@ -2,6 +2,7 @@
 //! only a part of its value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use annulet_client::Value;
 
@@ -10,6 +11,8 @@ use super::info_field;
 use super::target::{Target, open};
 use crate::error::{CliError, CliResult};
 
+/// A node with replicas may delay its evictions by half a second, while it looks for expired keys.
+const EVICTION_DELAY: Duration = Duration::from_secs(1);
 /// The field of INFO that changes when a slot begins empty.
 const SLOT_RESETS: &str = "annulet_slot_reset_epoch_sum";
 const EMPTY_SLOTS: &str = "a node has failed, and its keys are lost";
@@ -32,6 +35,8 @@ pub(crate) struct LossCounters {
     evictions: BTreeMap<String, (String, u64)>,
     /// The sum of the members' `maxmemory` and `spill_max` in bytes; `u64::MAX` if one has no limit.
     pub(crate) capacity_bytes: u64,
+    /// Whether a member is within 1/16 of its `maxmemory`, where evictions may begin.
+    is_nearly_full: bool,
     /// The members that compress values when they are nearly full.
     pub(crate) compressing_nodes: Vec<CompressingNode>,
 }
@@ -72,6 +77,7 @@ impl LossCounters {
         );
         let mut evictions = BTreeMap::new();
         let mut capacity_bytes = 0_u64;
+        let mut is_nearly_full = false;
         let mut compressing_nodes = Vec::new();
         let members = field(&info, "annulet_member_addresses")?.split(',');
         for (incarnation, address) in members.filter_map(|member| member.split_once('@')) {
@@ -93,6 +99,8 @@ impl LossCounters {
                 .sum::<CliResult<u64>>()?;
             evictions.insert(incarnation.to_owned(), (address.to_owned(), evicted));
             let maxmemory = number(&report, "maxmemory")?;
+            is_nearly_full |=
+                maxmemory > 0 && number(&report, "used_memory_dataset")? > maxmemory / 16 * 15;
             let saved_bytes_max = number(&report, "compression_saved_bytes_max")?;
             if saved_bytes_max > 0 {
                 compressing_nodes.push(CompressingNode {
@@ -108,7 +116,22 @@ impl LossCounters {
                     .saturating_add(number(&report, "spill_max")?),
             };
         }
-        Ok(Self { info, evictions, capacity_bytes, compressing_nodes })
+        Ok(Self { info, evictions, capacity_bytes, is_nearly_full, compressing_nodes })
+    }
+
+    /// Gives nearly full nodes the time to begin their evictions, so that a check after a load sees them.
+    pub(crate) async fn wait_for_delayed_evictions(
+        node: &NodeArgs,
+        target: &mut Target,
+    ) -> CliResult {
+        if Self::read(node, target).await?.is_nearly_full {
+            for _ in 0..4 {
+                tokio::time::sleep(EVICTION_DELAY / 4).await;
+                // This request keeps the connection open, in case the node has a `timeout`.
+                target.checked_info().await?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails if keys of the chosen databases may have been evicted or lost since these counters were read.
