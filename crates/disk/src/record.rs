@@ -43,7 +43,7 @@ pub enum Record<'a> {
     },
     /// A configuration of the NameNode that the node has applied, as JSON.
     Topology(&'a [u8]),
-    /// Begins a snapshot file, and tells the loading node which values it may compress, and from which level on.
+    /// The first record of a snapshot file. It gives a loading node its memory limit and its eviction policies.
     Settings {
         /// The number of members on the node's machine, among which `maxmemory auto` is divided.
         nodes_on_machine: u64,

@@ -134,8 +134,8 @@ impl Compression {
         self.has_unevictable_values.load(Relaxed)
     }
 
-    /// Returns the flags of the commands that a full node refuses. Commands that only decompress count only while unevictable keys have
-    /// compressed values.
+    /// Returns the flags of the commands that a full node refuses. Commands such as RENAME, which may decompress a value, are refused only
+    /// while unevictable keys have compressed values.
     pub(crate) fn refused_when_full(&self) -> Flags {
         match self.has_unevictable_values() {
             true => Flags::DENY_OOM.and(Flags::MAY_DECOMPRESS),
@@ -421,7 +421,7 @@ impl CompressionWork {
         let interval_max = if is_evicting { u64::MAX } else { room_bytes.max(early_bytes) };
         let interval_bytes = (used_bytes / PASS_INTERVAL_SHARE).min(interval_max) << doublings;
         compression.interval_bytes.store(interval_bytes, Relaxed);
-        // A pass that has saved much has shrunk the memory, and with it the part that stays plain.
+        // After a large saving, the next pass starts at once. The hottest eighth of the memory stays plain, and that eighth is now smaller.
         let due_at_bytes = if pass.saved_bytes > interval_bytes {
             0
         } else {

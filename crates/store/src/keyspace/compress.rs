@@ -72,8 +72,8 @@ pub struct Compressor {
 
 /// Returns the slot that a walk visits at this step, or `None` after the last one.
 ///
-/// The order is scattered, so that any part of a walk is a fair sample. A restore or a migration writes the slots in ascending order. In
-/// that order, each slot would be hotter than those before it, and would stay plain.
+/// The order is scattered, so that any part of a walk is a fair sample. A restore or a migration writes the slots in ascending order. A
+/// walk in the same order would find each slot hotter than the previous ones, and would compress none of them.
 fn slot_at(step: usize) -> Option<Slot> {
     // An odd factor visits each slot once, because their number is a power of two.
     const _: () = assert!(SLOT_COUNT.is_power_of_two());
@@ -350,7 +350,8 @@ struct RoundWork {
 }
 
 impl<S> Keyspace<S> {
-    /// Returns whether some of the first thousand entries look worth compressing, or may be. Waits for no slot.
+    /// Returns whether a sample of about 1,000 entries has a string worth compressing. Waits for no slot: a locked unsharded database
+    /// counts as having such a string.
     pub fn has_compressible_values(&self) -> bool {
         let mut position = WalkPosition::default();
         let mut entries = 0;
