@@ -86,6 +86,8 @@ pub(crate) struct Memory {
     /// Locked while the limits are computed and passed on, so that the last change wins in all of them.
     budget_inputs: Mutex<BudgetInputs>,
     pub(crate) lazy_free: LazyFree,
+    /// Held while a cluster-wide KEYS collects names on this node, because the budget has room for only one such list.
+    pub(crate) keys_turn: tokio::sync::Mutex<()>,
     /// The limits that commands read.
     pub(crate) commands: CommandLimits,
     /// The eviction of each kind of database, by its [`DbKind`].
@@ -192,6 +194,7 @@ impl Memory {
             budget,
             budget_inputs,
             lazy_free: LazyFree::default(),
+            keys_turn: tokio::sync::Mutex::default(),
             max: AtomicU64::new(max),
             copy_allowance_max: AtomicU64::new(0),
             nominal_max: AtomicU64::new(nominal_max(config)),

@@ -1,5 +1,6 @@
 //! The partial result of a command that runs on every slot of the cluster.
 
+use annulet_resp::Error;
 use annulet_store::DetachedEntries;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_bytes::{ByteBuf, Bytes};
@@ -107,6 +108,20 @@ impl PartialResult {
     /// Returns how many bytes the items take in encoded form.
     pub fn items_bytes(&self) -> usize {
         self.items.len()
+    }
+
+    /// Checks that the key names that KEYS has found take at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// They take more. The error advises SCAN.
+    pub fn check_key_list(&self, bytes_max: u64) -> Result<(), Error> {
+        let text =
+            "ERR the reply to KEYS is too large for the free memory of a node; use SCAN instead";
+        if self.items.len() as u64 > bytes_max {
+            Err(Error::Other(text.to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the items in the order in which they were added.

@@ -147,6 +147,15 @@ fn gather(
             cx.budget(Cost::Unknown)?;
             check_not_killed(cx)?;
         }
+        if pattern.is_some()
+            && let Err(error) = gather.check_key_list(cx.temporary_bytes_max())
+        {
+            // Like any other limit, this one rolls back a script or a transaction.
+            return Err(match cx.nested() {
+                Ok(nested) => nested.abort(error),
+                Err(_) => error,
+            });
+        }
         check_not_killed(cx)?;
     }
     // A script frees at once: it may flush any number of times before its slot is released.

@@ -1,5 +1,7 @@
 //! Runs a cluster-wide command on the slots of this node.
 
+use std::mem::take;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use annulet_net::{clock, random};
 use annulet_resp::Error;
 use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, ServedCounts};
+use tokio::sync::MutexGuard;
 
 use super::admission::{Refusal, admit, no_replicas, switched_error};
 use super::call::{Call, NotRun};
@@ -140,22 +143,44 @@ fn check_flush_of_all_databases(node: &Node, call: &Call<'_>) -> Result<(), Refu
     Ok(())
 }
 
+/// Waits until it is this KEYS command's turn to collect names, and calls `progress` meanwhile.
+///
+/// This cannot deadlock: the caller has no slot locked, and the holder of the turn waits for no other KEYS.
+async fn wait_for_turn<'n>(
+    node: &'n Node,
+    progress: &mut impl FnMut(PartialGather),
+) -> MutexGuard<'n, ()> {
+    let mut turn = pin!(node.memory.keys_turn.lock());
+    loop {
+        match tokio::time::timeout(Duration::from_millis(PROGRESS_INTERVAL_MS), &mut turn).await {
+            Ok(turn) => return turn,
+            Err(_) => progress(PartialGather::default()),
+        }
+    }
+}
+
 /// Runs a cluster-wide command on those of `slots` that this node may use, with pauses for other work. `progress` takes
 /// partial results from time to time; the rest is returned.
 ///
 /// # Errors
 /// `-BUSY`, `-NOREPLICAS`, `-MISCONF`, or a replica has not acknowledged. The command may have run on other slots.
+/// KEYS also fails if the names that it has found exceed `key_list_bytes_max`.
 pub(crate) async fn gather_local(
     node: &Node,
     call: &Call<'_>,
     slots: &SlotSet,
+    key_list_bytes_max: u64,
     mut progress: impl FnMut(PartialGather),
 ) -> Result<PartialGather, Error> {
     let mut part = PartialGather::default();
     let random = random::u64();
     let mut reported_at = clock::boot_millis();
+    let mut reported_bytes = 0;
     let Run::Slots { check, selection, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
+    // Only KEYS has a pattern.
+    let lists_keys = pattern.is_some() && !slots.is_empty();
+    let _turn = if lists_keys { Some(wait_for_turn(node, &mut progress).await) } else { None };
     let mut time_slice = TimeSlice::new();
     let mut hold = Hold::default();
     let is_write = call.spec.is_write();
@@ -208,22 +233,20 @@ pub(crate) async fn gather_local(
                     next = None;
                 }
             }
-            while let Some(pattern) = &pattern
-                && !part.gather.compare(pattern, COMPARED_BYTES_MAX)
-            {
-                time_slice.step().await;
+            if let Some(pattern) = &pattern {
+                while !part.gather.compare(pattern, COMPARED_BYTES_MAX) {
+                    time_slice.step().await;
+                }
+                part.gather.check_key_list(key_list_bytes_max.saturating_sub(reported_bytes))?;
             }
             if time_slice.step().await {
-                node.memory.lazy_free.free(std::mem::take(&mut part.gather.garbage));
+                node.memory.lazy_free.free(take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {
                     // In the middle of a slot only a sign of life, without results.
-                    let results = if next.is_none() {
-                        std::mem::take(&mut part)
-                    } else {
-                        PartialGather::default()
-                    };
-                    let results = Gated::new(results, std::mem::take(&mut hold));
+                    let results = if next.is_none() { take(&mut part) } else { Default::default() };
+                    reported_bytes += results.gather.items_bytes() as u64;
+                    let results = Gated::new(results, take(&mut hold));
                     progress(results.open(&node.pubsub, &node.network, is_write).await?);
                     reported_at = clock::boot_millis();
                 }
@@ -235,7 +258,7 @@ pub(crate) async fn gather_local(
         }
         next_slot = to_visit.first_from(if represented_keys > 0 { Slot::FIRST } else { slot });
     }
-    node.memory.lazy_free.free(std::mem::take(&mut part.gather.garbage));
+    node.memory.lazy_free.free(take(&mut part.gather.garbage));
     if let Some(flush) = flush {
         drop(flush);
         node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;

@@ -24,6 +24,8 @@ const BUDGET_BYTES_MIN: u64 = 32 * MIB;
 const REQUEST_SHARE: u64 = 10;
 /// One reply, or the temporary memory of one command, may take 1/8 of the budget. Several slow commands run at a time.
 const COMMAND_SHARE: u64 = 8;
+/// The key names that KEYS collects on one node may take 1/4 of the budget. They are copied twice on their way to another node.
+const KEY_LIST_SHARE: u64 = 4;
 /// The buffers of clients take at most 1/4 of `maxmemory`, or [`CLIENTS_BYTES_MIN`] if that is more. So a small cache stays small on a
 /// machine that it shares with other programs.
 const CLIENTS_SHARE: u64 = 4;
@@ -271,6 +273,12 @@ impl BufferBudget {
     #[inline]
     pub(crate) fn command_bytes_max(&self) -> u64 {
         self.bytes() / COMMAND_SHARE
+    }
+
+    /// Returns the limit in bytes for the key names that KEYS collects from each of `owners` nodes. One node holds the whole reply,
+    /// so the limits add up to at most half of the budget.
+    pub(crate) fn key_list_bytes_max(&self, owners: usize) -> u64 {
+        self.bytes() / KEY_LIST_SHARE.max(2 * owners as u64)
     }
 }
 

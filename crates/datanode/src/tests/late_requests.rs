@@ -35,7 +35,13 @@ fn call<R: PeerRequest>(request: &R) -> Vec<u8> {
 
 fn flushall(topology: u64) -> Vec<u8> {
     let command = OwnedArgs::from_iter(["FLUSHALL"]);
-    call(&Gather { db: Db::default(), topology, slots: SlotSet::all(), command })
+    call(&Gather {
+        db: Db::default(),
+        topology,
+        slots: SlotSet::all(),
+        key_list_bytes_max: 0,
+        command,
+    })
 }
 
 /// Returns a client that has pushed one job.

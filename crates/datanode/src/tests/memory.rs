@@ -2,7 +2,8 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use annulet_ring::ShardedDatabases;
+use annulet_resp::OwnedArgs;
+use annulet_ring::{ShardedDatabases, SlotSet};
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{Db, DbKind, UnixMillis};
 
@@ -11,6 +12,7 @@ use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
 use crate::memory::compression;
+use crate::peer::requests::{Gather, PeerRequest};
 use crate::reconfiguration::settings;
 use crate::state::memory_levels as levels;
 
@@ -254,6 +256,54 @@ pub(super) fn member_in_a_small_container() -> Member {
     member.thaw();
     member.node.memory.update_budget(|inputs| inputs.node_bytes = 64 << 20);
     member
+}
+
+#[tokio::test]
+async fn keys_is_refused_if_its_names_exceed_the_room_of_this_node_or_of_the_asking_node() {
+    let member = member_in_a_small_container();
+    let mut client = Wire::to(&member.client).await;
+    for number in 0..100 {
+        let name = format!("{{b}}{number:02}{}", "x".repeat(100_000));
+        client.send(&request(&["SET", &name, "v"])).await;
+        client.receives(b"+OK\r\n").await;
+    }
+    client.send(&request(&["KEYS", "*"])).await;
+    client.receives(b"-ERR the reply to KEYS is too large").await;
+    for (pattern, key_list_bytes_max, expected) in
+        [("*", u64::MAX, None), ("{b}0*", 500_000, None), ("{b}0*", 2_000_000, Some(10))]
+    {
+        let command = OwnedArgs::from_iter(["KEYS", pattern]);
+        let slots = SlotSet::all();
+        let request =
+            Gather { db: Db::default(), topology: u64::MAX, slots, key_list_bytes_max, command };
+        let mut names = 0;
+        let rest = request.handle(&member.node, |part| names += part.result.items_len()).await;
+        assert_eq!(rest.ok().map(|rest| names + rest.result.items_len()), expected, "{pattern}");
+    }
+}
+
+#[tokio::test]
+async fn keys_in_an_unsharded_database_is_refused_early_and_rolls_back_its_transaction() {
+    let member = member_in_a_small_container();
+    member.node.memory.commands.databases.set(ShardedDatabases::NONE, None, Db::is_unsharded);
+    let mut client = Wire::to(&member.client).await;
+    for number in 0..100 {
+        client.send(&request(&["SET", &format!("{number}{}", "x".repeat(100_000)), "v"])).await;
+        client.receives(b"+OK\r\n").await;
+    }
+    let set = request(&["SET", "b", "v"]);
+    let keys = request(&["KEYS", "*"]);
+    let script = request(&["EVAL", "redis.call('SET', 'b', 'v') redis.pcall('KEYS', '*')", "0"]);
+    let transaction = [request(&["MULTI"]), set, keys.clone(), request(&["EXEC"])].concat();
+    for (requests, queued) in
+        [(keys, ""), (script, ""), (transaction, "+OK\r\n+QUEUED\r\n+QUEUED\r\n")]
+    {
+        let mut refused = Wire::to(&member.client).await;
+        refused.send(&requests).await;
+        refused.receives(format!("{queued}-ERR the reply to KEYS is too large").as_bytes()).await;
+        client.send(&request(&["EXISTS", "b"])).await;
+        client.receives(b":0\r\n").await;
+    }
 }
 
 #[tokio::test]

@@ -25,6 +25,8 @@ pub(crate) struct Gather {
     /// that it has acquired since that version.
     pub(crate) topology: u64,
     pub(crate) slots: SlotSet,
+    /// The most bytes of key names for which the sending node has room. It applies only to KEYS.
+    pub(crate) key_list_bytes_max: u64,
     #[serde(with = "codec::command")]
     pub(crate) command: OwnedArgs,
 }
@@ -63,8 +65,9 @@ impl PeerRequest for Gather {
         let Run::Slots { .. } = spec.run else { return Err(wrong_command()) };
         let head = RequestHead { spec, db: self.db, version: Version::Resp2 };
         let call = OwnedCall { routed_by: self.topology, ..OwnedCall::new(head, self.command) };
-        let rest =
-            gather_local(node, &call.call(), &self.slots, |part| send_part(part.into())).await?;
+        let bytes_max = self.key_list_bytes_max.min(node.memory.budget.key_list_bytes_max(1));
+        let progress = |part: PartialGather| send_part(part.into());
+        let rest = gather_local(node, &call.call(), &self.slots, bytes_max, progress).await?;
         Ok(rest.into())
     }
 }

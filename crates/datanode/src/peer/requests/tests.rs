@@ -13,12 +13,18 @@ const BINARY: &[u8] = b"\x00\xff\r\n";
 
 fn keys() -> Gather {
     let slots = "10923-16383".parse().expect("slots");
-    Gather { db: Db::default(), topology: 4, slots, command: OwnedArgs::from_iter(["keys", "*"]) }
+    Gather {
+        db: Db::default(),
+        topology: 4,
+        slots,
+        key_list_bytes_max: 100,
+        command: OwnedArgs::from_iter(["keys", "*"]),
+    }
 }
 
 #[test]
 fn the_example_in_the_protocol_document_is_what_a_node_sends() {
-    assert_eq!(encode(&keys()), b"\x00\x04\x0b10923-16383\x15*2\r\n$4\r\nkeys\r\n$1\r\n*\r\n");
+    assert_eq!(encode(&keys()), b"\x00\x04\x0b10923-16383\x64\x15*2\r\n$4\r\nkeys\r\n$1\r\n*\r\n");
     let mut result = PartialResult::new();
     result.push(b"a");
     let part = GatherPart { done: keys().slots, result };

@@ -28,6 +28,8 @@ const ITEMS_PER_STEP: usize = 1024;
 struct GatherProgress {
     todo: SlotSet,
     total: PartialResult,
+    /// The most bytes of key names that KEYS accepts from one node in one attempt.
+    key_list_bytes_max: u64,
     /// Why one of this node's own slots was unavailable in the command's latest attempt, if any was.
     stall: Option<Stall>,
 }
@@ -70,8 +72,12 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
     if let Run::Slots { check, .. } = command.head.spec.run {
         check(command.args.as_args())?;
     }
+    let todo = slots_of(&command.head);
+    let members = shared.node.topology.view().members().len();
+    let owners = if shared.mode == Mode::Cluster { 1 } else { members };
+    let key_list_bytes_max = shared.node.memory.budget.key_list_bytes_max(owners);
     let mut rounds =
-        GatherProgress { todo: slots_of(&command.head), total: PartialResult::new(), stall: None };
+        GatherProgress { todo, total: PartialResult::new(), key_list_bytes_max, stall: None };
     let mut retry = Retry::new(&shared.node);
     loop {
         let left = rounds.todo.len();
@@ -114,6 +120,7 @@ async fn round(
         db: command.head.db,
         topology,
         slots,
+        key_list_bytes_max: rounds.key_list_bytes_max,
         command: command.args.clone(),
     };
     let peers = shared.peers();
@@ -166,6 +173,7 @@ async fn gather(
     let head = command.head;
     let args = command.args.as_args();
     let mut closed = SlotSet::new();
+    let bytes_max = rounds.key_list_bytes_max;
     let mut take = |part: crate::exec::gather::PartialGather| {
         rounds.total.absorb(part.gather);
         shared.set_barrier_bytes(rounds.total.items_bytes());
@@ -173,7 +181,7 @@ async fn gather(
         closed.union_with(&part.closed);
         rounds.stall = part.stall.or(rounds.stall);
     };
-    let rest = gather_local(&shared.node, &head.call(args), slots, &mut take).await;
+    let rest = gather_local(&shared.node, &head.call(args), slots, bytes_max, &mut take).await;
     take(rest.map_err(|error| partial_failure(&head, error))?);
     Ok(closed)
 }
