@@ -11,7 +11,7 @@ use super::info_field;
 use super::target::{Target, open};
 use crate::error::{CliError, CliResult};
 
-/// How long a load waits for evictions to begin. That is twice as long as a node with replicas may first look for expired keys.
+/// A node with replicas looks for expired keys for up to 500 ms before it evicts. A load waits twice as long.
 const EVICTION_DELAY: Duration = Duration::from_secs(1);
 /// The field of INFO that changes when a slot begins empty.
 const SLOT_RESETS: &str = "annulet_slot_reset_epoch_sum";

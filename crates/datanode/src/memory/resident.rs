@@ -215,7 +215,7 @@ impl Memory {
             || self.falling_max.load(Relaxed) > 0;
         let has_recent_holes = resident.has_recent_holes(makes_holes, clock::boot_millis());
         // Compression leaves holes between the plain values that stay, which the defragmentation closes. They cost no key meanwhile, unless
-        // the system is about to run out of memory. A value that shrinks by an eighth leaves a hole of eight times the saving.
+        // the system is about to run out of memory. A value frees its whole plain allocation, which is up to eight times the saving.
         let holes =
             (8 * self.compression.state.saved_bytes()).min(levels::WASTE_OF_COMPRESSION.of(max));
         let danger =
