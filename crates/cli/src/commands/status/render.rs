@@ -5,7 +5,7 @@ use annulet_cluster::coordinator::{
     Status,
 };
 use annulet_cluster::message::{HotKey, MemberState, Traffic};
-use annulet_ring::SLOT_COUNT;
+use annulet_ring::{SLOT_COUNT, ShardedDatabases};
 
 use crate::output::{
     Align, Cell, Colour, Style, Table, count, number_list, percent, size, used_of,
@@ -62,7 +62,12 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         status.slots_assigned.min(SLOT_COUNT.saturating_sub(status.replication.unavailable_slots)),
         describe_keys(status.keys, nodes)
     );
-    text += &format!("sharded databases: {}\n", status.sharded_databases);
+    text += &match status.sharded_databases {
+        ShardedDatabases::ALL => "all databases are sharded\n".to_owned(),
+        ShardedDatabases::NONE => "no database is sharded\n".to_owned(),
+        one if one.bits().is_power_of_two() => format!("database {one} is sharded\n"),
+        several => format!("databases {several} are sharded\n"),
+    };
     for note in &status.notes {
         text += &format!("note: {note}\n");
     }
@@ -397,7 +402,7 @@ mod tests {
              127.0.0.1:7001  active   8192  1024  800 KiB of 1.0 GiB        7        2\n\
              127.0.0.1:7002  active   8192  1024  800 KiB of 1.0 GiB        7        2\n\n\
              2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n\
-             sharded databases: 0\n"
+             database 0 is sharded\n"
         );
     }
 
@@ -445,7 +450,7 @@ mod tests {
              b:7001  joining             100   4096   512  400 KiB of 1.0 GiB        7        2\n\
              c:7001  active, no link     100      0     0      0 B of 1.0 GiB        7        2\n\n\
              2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n\
-             sharded databases: 0\n"
+             database 0 is sharded\n"
         );
     }
 
