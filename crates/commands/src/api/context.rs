@@ -271,7 +271,7 @@ impl<'a> Context<'a> {
             value => value.as_string(),
         };
         self.hits += 1;
-        let value = value.ok_or(Error::WrongType)?;
+        let Some(value) = value else { return Err(Error::WrongType) };
         if !Attachments::is_worth(value.len()) {
             reply.bulk(value);
         } else if let Some(shared) = entry.shared_value() {
