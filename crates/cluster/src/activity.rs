@@ -21,9 +21,13 @@ pub struct Activity {
     pub evictions: u64,
     /// The CPU time of the node's process in milliseconds.
     pub cpu_ms: u64,
-    /// A histogram of the execution times of all commands: the number of calls in each bucket, by its upper bound in nanoseconds.
-    /// CONFIG RESETSTAT empties it.
+    /// A histogram of the latencies of the node's own clients: the number of requests in each bucket, by its upper bound in nanoseconds.
+    /// CONFIG RESETSTAT empties it, and the next two fields too.
     pub latencies: BTreeMap<u64, u64>,
+    /// The number of slow requests by their cause, such as `replica n3`.
+    pub slow_requests: BTreeMap<String, u64>,
+    /// The number of error replies by their code, such as `OOM`.
+    pub errors: BTreeMap<String, u64>,
     /// The result of the scan that `ACTIVITY LARGEST-KEYS` keeps running.
     pub largest_keys: LargestKeys,
     /// The slots with the most commands in the last few seconds, the hottest first.
@@ -80,8 +84,10 @@ pub struct HotSlot {
 pub struct SlowCommand {
     /// When the command ended, in Unix seconds.
     pub at_seconds: u64,
-    /// The duration in microseconds.
+    /// How long the client has waited, in microseconds.
     pub micros: u64,
+    /// Why the command was slow, such as `node n2`.
+    pub cause: String,
     /// The name of the command.
     pub name: String,
     /// The beginning of the first key; empty if there is none.

@@ -317,6 +317,14 @@ impl<W> Gate<W> {
 }
 
 impl GateProgress {
+    /// Returns a stream whose replica has not acknowledged its part of a ticket, even if that stream is closed.
+    pub fn awaited_stream(&self, ticket: &Ticket) -> Option<StreamId> {
+        let is_awaited = |record: &&StreamOffset| {
+            self.streams.get(&record.stream).is_some_and(|it| it.acknowledged < record.offset)
+        };
+        ticket.streams.iter().find(is_awaited).map(|it| it.stream)
+    }
+
     /// Returns whether the reply with this ticket may be sent. The ticket must not be newer than this state.
     pub fn check(&self, ticket: &Ticket) -> Verdict {
         let mut log_position = ticket.log_position;

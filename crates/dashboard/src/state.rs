@@ -52,8 +52,16 @@ struct NodeSample {
     misses: Option<u64>,
     evictions: Option<u64>,
     cpu_ms: Option<u64>,
-    /// The 99th percentile of the execution times since the previous sample.
+    /// The median, the 99th percentile and the maximum of the latencies since the previous sample.
+    p50_nanos: Option<u64>,
     p99_nanos: Option<u64>,
+    max_nanos: Option<u64>,
+    /// Slow requests per second by cause.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    slow: BTreeMap<String, f32>,
+    /// Error replies per second by code.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    errors: BTreeMap<String, f32>,
 }
 
 #[derive(Default)]
@@ -107,6 +115,9 @@ impl DashboardState {
                         .div_ceil((now.at_boot_ms - before?.at_boot_ms).max(1)),
                 )
             };
+            let latency = |percent| percentile_between(&before?.activity, &now.activity, percent);
+            let rates =
+                |counts| before.map(|it| rates_between(it, now, counts)).unwrap_or_default();
             let sample = NodeSample {
                 memory: node.load.memory_bytes,
                 lag: node.load.replication_lag_bytes,
@@ -116,7 +127,11 @@ impl DashboardState {
                 misses: rate(|it| it.misses),
                 evictions: rate(|it| it.evictions),
                 cpu_ms: rate(|it| it.cpu_ms),
-                p99_nanos: before.and_then(|it| p99_between(&it.activity, &now.activity)),
+                p50_nanos: latency(50),
+                p99_nanos: latency(99),
+                max_nanos: latency(100),
+                slow: rates(|it| &it.slow_requests),
+                errors: rates(|it| &it.errors),
             };
             Some((node.id.clone(), sample))
         };
@@ -162,8 +177,25 @@ impl DashboardState {
     }
 }
 
-/// Returns the 99th percentile of the execution times between two reports, in nanoseconds; `None` if no command was timed.
-pub(crate) fn p99_between(before: &Activity, now: &Activity) -> Option<u64> {
+/// Returns by how much per second the counts have risen between two reports. Only the [`ROWS_MAX`] highest rates are returned.
+fn rates_between(
+    before: &NodeReport,
+    now: &NodeReport,
+    counts: fn(&Activity) -> &BTreeMap<String, u64>,
+) -> BTreeMap<String, f32> {
+    let added = |(name, count): (&String, &u64)| {
+        let earlier = counts(&before.activity).get(name).copied().unwrap_or(0);
+        // A lower count was reset in between.
+        (count.checked_sub(earlier).unwrap_or(*count), name.clone())
+    };
+    let mut all: Vec<_> = counts(&now.activity).iter().map(added).filter(|it| it.0 > 0).collect();
+    all.sort_by_key(|(count, _)| Reverse(*count));
+    let seconds = (now.at_boot_ms - before.at_boot_ms).max(1) as f32 / 1000.0;
+    all.into_iter().take(ROWS_MAX).map(|(count, name)| (name, count as f32 / seconds)).collect()
+}
+
+/// Returns a percentile of the latencies between two reports, in nanoseconds. Returns `None` if there was no request.
+pub(crate) fn percentile_between(before: &Activity, now: &Activity, percent: u64) -> Option<u64> {
     let calls =
         |activity: &Activity, nanos: u64| activity.latencies.get(&nanos).copied().unwrap_or(0);
     let was_reset = before.latencies.iter().any(|(nanos, count)| calls(now, *nanos) < *count);
@@ -172,7 +204,7 @@ pub(crate) fn p99_between(before: &Activity, now: &Activity) -> Option<u64> {
     let mut slower = 0;
     now.latencies.keys().copied().rev().find(|nanos| {
         slower += added(*nanos);
-        slower > total / 100
+        slower > total * (100 - percent) / 100
     })
 }
 

@@ -107,9 +107,11 @@ fn the_latency_covers_only_the_calls_since_the_previous_report() {
         latencies: [(10, fast), (9000, slow)].into(),
         ..Activity::default()
     };
-    let p99 = |fast, slow| state::p99_between(&report(500, 500), &report(fast, slow));
+    let p99 = |fast, slow| state::percentile_between(&report(500, 500), &report(fast, slow), 99);
     assert_eq!([p99(599, 501), p99(598, 502), p99(500, 500)], [Some(10), Some(9000), None]);
     assert_eq!(p99(7, 0), Some(10), "after CONFIG RESETSTAT");
+    let max = state::percentile_between(&report(500, 500), &report(9999, 501), 100);
+    assert_eq!(max, Some(9000));
 }
 
 #[test]

@@ -77,10 +77,11 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use annulet_cluster::gate::{NotAcknowledged, Ticket, Verdict};
+use annulet_cluster::gate::{NotAcknowledged, StreamId, Ticket, Verdict};
 use annulet_cluster::message::DiskReport;
 use annulet_cluster::view::View;
 use annulet_disk::LogEnd;
+use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::{ChangeRecord, ChangeSink};
 
@@ -94,6 +95,7 @@ use self::resync_backlog::ResyncBacklogs;
 use crate::config::Config;
 use crate::state::buffer_budget::BufferBudget;
 use crate::state::slots::{LocalSlots, SlotLock};
+use crate::state::stats::{CauseKind, Delays};
 use crate::state::topology::LocalTopology;
 use crate::util::sync;
 
@@ -113,6 +115,7 @@ pub(crate) struct Durability {
     pub(crate) persistence: Option<Persistence>,
     /// The queue of records for the log file, or `None` if this node has no data directory.
     log: Option<Arc<LogQueue>>,
+    delays: Arc<Delays>,
 }
 
 /// Remembers that a task has asked to be woken when the replicas and the log have its writes. With it, the task does not ask again
@@ -122,6 +125,13 @@ pub(crate) struct TicketWait {
     registration: GateRegistration,
     /// How often the task has yielded before it writes the log. Yielding lets other tasks add their records to the same write.
     yields: u8,
+}
+
+impl TicketWait {
+    /// Returns the replication stream for which the task has waited last, or `None` if it was the log.
+    pub(crate) fn awaited(&self) -> Option<StreamId> {
+        self.registration.woken_by()
+    }
 }
 
 impl std::fmt::Debug for Durability {
@@ -143,9 +153,13 @@ impl ChangeSink for Durability {
 }
 
 impl Durability {
-    pub(crate) fn new(persistence: Option<Persistence>, budget: Arc<BufferBudget>) -> Self {
+    pub(crate) fn new(
+        persistence: Option<Persistence>,
+        budget: Arc<BufferBudget>,
+        delays: Arc<Delays>,
+    ) -> Self {
         let log = persistence.as_ref().map(|it| Arc::clone(&it.log));
-        Self { persistence, ..Self::with_log(log, budget) }
+        Self { persistence, delays, ..Self::with_log(log, budget) }
     }
 
     fn with_log(log: Option<Arc<LogQueue>>, budget: Arc<BufferBudget>) -> Self {
@@ -158,6 +172,7 @@ impl Durability {
             dedup: DedupTable::default(),
             persistence: None,
             log,
+            delays: Arc::default(),
         }
     }
 
@@ -232,10 +247,31 @@ impl Durability {
     /// Waits until the replicas and the log have acknowledged the records that `ticket` names. Returns an error if they fail to do so.
     /// Cancel safe.
     pub(crate) async fn wait(&self, ticket: &Ticket) -> Result<(), NotAcknowledged> {
+        if let Poll::Ready(outcome) = self.gate.check(ticket) {
+            return outcome;
+        }
+        let since_ms = clock::boot_millis();
         let mut wait = TicketWait::default();
-        match self.gate.check(ticket) {
-            Poll::Ready(outcome) => outcome,
-            Poll::Pending => poll_fn(|context| self.poll(ticket, &mut wait, context)).await,
+        let outcome = poll_fn(|context| self.poll(ticket, &mut wait, context)).await;
+        if self.delays.is_long(since_ms, clock::boot_millis()) {
+            self.note_wait(ticket, wait.awaited(), since_ms);
+        }
+        outcome
+    }
+
+    /// Notes as a delay that a reply has waited for `ticket` since `since_ms`. `awaited` is the stream for which it has waited last, or
+    /// `None` for the log.
+    #[cold]
+    pub(crate) fn note_wait(&self, ticket: &Ticket, awaited: Option<StreamId>, since_ms: u64) {
+        // A replica that has never answered is the cause, although the reply has then waited for the log to record its removal.
+        match self.gate.awaited_stream(ticket).or(awaited) {
+            Some(stream) => {
+                if let Some(replica) = self.replication.replica_of(stream) {
+                    self.delays.note(CauseKind::Replica, Some(replica), since_ms);
+                }
+            }
+            None if ticket.log_position() > 0 => self.delays.note(CauseKind::Disk, None, since_ms),
+            None => {}
         }
     }
 

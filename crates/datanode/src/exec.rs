@@ -30,6 +30,7 @@ pub(crate) mod call;
 pub(crate) mod gather;
 mod invoke;
 mod key_counts;
+pub(crate) mod latency;
 mod load;
 mod locked_slots;
 pub(crate) mod mode_switch;

@@ -84,7 +84,8 @@ impl Node {
         ));
         let slots = Arc::new(LocalSlots::default());
         let persistence = data_directory.map(|it| Persistence::new(it, budget.clone()));
-        let durability = Arc::new(Durability::new(persistence, budget.clone()));
+        let durability =
+            Arc::new(Durability::new(persistence, budget.clone(), stats.delays.clone()));
         let pubsub = Arc::new(PubSub::new(
             durability.clone(),
             slots.clone(),

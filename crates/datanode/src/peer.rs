@@ -35,10 +35,11 @@ pub(crate) mod server;
 
 #[cfg(test)]
 pub(crate) use self::forwarded::{DeferReason, DeferredSlots};
-pub(crate) use self::link::client::{LinkResponse, PeerLink, PeerLinks, ResponseHandler};
+pub(crate) use self::link::client::{PeerLink, PeerLinks};
 pub(crate) use self::link::connect::open;
 pub(crate) use self::link::error::ConnectError;
-pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange};
+pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange, long_poll};
+pub(crate) use self::link::handler::{LinkResponse, ResponseHandler};
 pub(crate) use self::link::reachability::retry as retry_unreachable;
 pub(crate) use self::link::{reachability, wire};
 pub(crate) use self::requests::probe::has_staying_peer;

@@ -164,11 +164,10 @@ impl ConnectionLoop {
     async fn run(&mut self) {
         loop {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
-            let mut buffers = self.buffers.take();
-            self.connection.socket.borrow_from(&mut buffers.pool);
-            let worked = self.work(&mut buffers);
-            self.connection.socket.return_to(&mut buffers.pool);
-            self.buffers.replace(buffers);
+            let buffers = Rc::clone(&self.buffers);
+            self.connection.socket.borrow_from(&mut buffers.borrow_mut().pool);
+            let worked = self.work(&mut buffers.borrow_mut());
+            self.connection.socket.return_to(&mut buffers.borrow_mut().pool);
             self.count();
             // This comes first, so that buffers which return to the worker do not count as this client's memory.
             self.connection.shared.return_spare_buffers();

@@ -221,9 +221,16 @@ impl Wire {
         bytes
     }
 
-    /// Reads the answer to a frame, without the reports behind its replies, which contain times.
+    /// Reads the answer to a frame, without what depends on time: the `DELAY` frames before it, and the reports behind its replies.
     async fn answer_without_reports(&mut self) -> Vec<u8> {
-        let header = self.bytes(13).await;
+        let mut header = self.bytes(13).await;
+        while header == b"*5\r\n$5\r\nDELAY" {
+            // The end of this line, and two lines for each of the four fields.
+            for _ in 0..9 {
+                self.line().await;
+            }
+            header = self.bytes(13).await;
+        }
         let mut fields = header.strip_prefix(b"RES").expect("a RES frame");
         let count = fields.get_u16_le();
         let id = fields.get_u64_le();

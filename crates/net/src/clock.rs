@@ -27,6 +27,19 @@ pub fn boot_millis() -> u64 {
     time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
+/// Returns the clock of [`boot_millis`] in nanoseconds.
+#[cfg(not(annulet_sim))]
+pub fn boot_nanos() -> u64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+/// Returns the clock of [`boot_millis`] in nanoseconds.
+#[cfg(annulet_sim)]
+pub fn boot_nanos() -> u64 {
+    sim::uptime().as_nanos() as u64
+}
+
 /// Returns nanoseconds since an unspecified time, never 0, to measure durations (CLOCK_MONOTONIC).
 #[cfg(not(annulet_sim))]
 pub fn monotonic_nanos() -> u64 {

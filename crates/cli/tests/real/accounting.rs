@@ -112,9 +112,12 @@ fn a_client_finds_its_commands_in_the_slow_log_of_its_own_node() {
         let mut logged = Vec::new();
         for mut entry in log.items().into_iter().rev().map(Value::items) {
             assert_eq!([entry[4].text(), entry[5].text()], [&address, "me"]);
-            logged.push(
-                entry.remove(3).items().iter().map(Value::text).collect::<Vec<_>>().join(" "),
-            );
+            let mut words: Vec<_> = entry.remove(3).items().iter().map(Value::text).collect();
+            // On a busy machine, any request may wait for long enough to be given a cause.
+            let has_waited = words.pop_if(|word| word.starts_with("(waited for ")).is_some();
+            if !(has_waited && words == ["EXEC"]) {
+                logged.push(words.join(" "));
+            }
         }
         assert_eq!(logged.join("; "), format!("SLOWLOG RESET; {commands}; TTL k; {script}"));
     }

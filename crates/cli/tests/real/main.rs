@@ -44,6 +44,7 @@ mod hash_migration;
 mod hot_keys;
 mod join;
 mod large_migrations;
+mod latency;
 mod load_balancing;
 mod machine_loss;
 mod malicious_commands;

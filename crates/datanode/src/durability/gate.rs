@@ -5,9 +5,11 @@
 //! for each acknowledgement. It is not taken for a reply that waits for nothing. `tests/interleavings.rs` checks this file with loom.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Waker};
 
-use annulet_cluster::gate::{Gate, GateEvent, GateProgress, Ticket, Verdict};
+use annulet_cluster::gate::{Gate, GateEvent, GateProgress, StreamId, Ticket, Verdict};
 
 use super::positions::{LogPositions, StreamOffsets};
 use super::sync::{Mutex, MutexGuard};
@@ -23,7 +25,8 @@ pub(crate) struct ReplyGate {
 
 #[derive(Debug, Default)]
 struct LockedGate {
-    gate: Gate<Waker>,
+    /// Each waiter has the [`GateRegistration::woken_by`] of its task.
+    gate: Gate<(Waker, Arc<AtomicU64>)>,
     /// The number of tasks that were woken so far.
     wake_count: u64,
     /// The number of events so far.
@@ -47,9 +50,16 @@ pub(crate) struct GateRegistration {
     /// How many tasks the gate had woken when this task registered. While that count is unchanged, the gate still has this task's
     /// waker.
     wake_count: u64,
+    /// The stream whose acknowledgement has last woken the task, or 0 if it was another event.
+    woken_by: Option<Arc<AtomicU64>>,
 }
 
 impl GateRegistration {
+    /// Returns the stream whose acknowledgement has last woken the task, or `None` if it was another event.
+    pub(crate) fn woken_by(&self) -> Option<StreamId> {
+        self.woken_by.as_ref().map(|it| it.load(Relaxed)).filter(|stream| *stream > 0)
+    }
+
     /// Returns the log position that the task last waited for, or 0 if it did not wait for the log.
     pub(crate) fn log_position(&self) -> u64 {
         self.ticket.log_position()
@@ -59,7 +69,9 @@ impl GateRegistration {
 impl LockedGate {
     fn step(&mut self, event: GateEvent) {
         // Waking only puts the task into its runtime's queue, and the runtime never calls the gate with that queue locked.
-        self.gate.step(event, |waker, _| {
+        let stream = if let GateEvent::Acknowledged { stream, .. } = event { stream } else { 0 };
+        self.gate.step(event, |(waker, woken_by), _| {
+            woken_by.store(stream, Relaxed);
             self.wake_count += 1;
             waker.wake();
         });
@@ -139,10 +151,11 @@ impl ReplyGate {
         if registration.wake_count == state.wake_count && registration.ticket == *ticket {
             return state.gate.check(ticket);
         }
-        let verdict = state.gate.check_or_wait(ticket, || context.waker().clone());
+        let verdict = state.gate.check_or_wait(ticket, || {
+            (context.waker().clone(), Arc::clone(registration.woken_by.get_or_insert_default()))
+        });
         if verdict.is_pending() {
-            *registration =
-                GateRegistration { ticket: ticket.clone(), wake_count: state.wake_count };
+            (registration.ticket, registration.wake_count) = (ticket.clone(), state.wake_count);
         }
         verdict
     }
@@ -170,6 +183,11 @@ impl ReplyGate {
     /// against the snapshot without taking the mutex.
     pub(crate) fn progress(&self) -> GateProgress {
         self.lock().gate.progress().clone()
+    }
+
+    /// Returns a stream whose replica has not acknowledged its part of `ticket`, even if that stream is closed.
+    pub(crate) fn awaited_stream(&self, ticket: &Ticket) -> Option<StreamId> {
+        self.lock().gate.progress().awaited_stream(ticket)
     }
 
     /// Returns a copy of `ticket`, the list of acknowledgements that a reply needs. The copy omits the replicas that have already

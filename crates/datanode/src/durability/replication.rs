@@ -17,13 +17,13 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
-use annulet_cluster::gate::{self, Ticket};
+use annulet_cluster::gate::{self, StreamId, Ticket};
 use annulet_cluster::message::CopyVersion;
 use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
 use annulet_cluster::replication::SlotVersion;
 use annulet_cluster::view::View;
 use annulet_net::clock;
-use annulet_ring::{Epoch, NodeRef, Slot};
+use annulet_ring::{Epoch, NodeId, NodeRef, Slot};
 use annulet_store::{ChangeRecord, DbKind};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -64,6 +64,10 @@ pub(crate) struct Replication {
     /// The number of replication streams opened so far, which is also the id of the newest stream. This lock is held while a stream
     /// gains or loses a slot.
     streams_opened: Mutex<u64>,
+    /// The stream that was closed last, with its replica. Replies that have waited for it name that replica as their cause.
+    latest_closed: Mutex<Option<(StreamId, NodeId)>>,
+    /// The stream whose replica has last made a command wait before it ran, or 0.
+    latest_stalling: AtomicU64,
     /// The replicas of each slot. The table is allocated when the first slot gets a replica.
     slots: OnceLock<Box<[SlotCell]>>,
     /// The number of slots that this node has copied to a new replica.
@@ -117,6 +121,8 @@ impl Replication {
             sync_switch: Mutex::default(),
             streams: ArcSwap::default(),
             streams_opened: Mutex::new(0),
+            latest_closed: Mutex::default(),
+            latest_stalling: AtomicU64::new(0),
             slots: OnceLock::new(),
             full_syncs: AtomicU64::new(0),
             partial_syncs: AtomicU64::new(0),
@@ -341,6 +347,7 @@ impl Replication {
         let mut slots = stream.slots.lock();
         if slots.remove(slot) && slots.is_empty() {
             // No slot appends to the stream any more. The topology that removes the replica is in the log's queue already.
+            *self.latest_closed.lock() = Some((stream.offsets.id, stream.replica.id.clone()));
             let has_backlog = stream.backlog_bytes() > 0;
             let log = self.log.as_ref().filter(|_| has_backlog);
             self.gate.close_stream(&stream.offsets, log.map_or(0, |log| log.request_sync()));
@@ -450,16 +457,30 @@ impl Replication {
     pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<Stall> {
         let stall_reason = |stream: &ReplicationStream| {
             let is_full = is_write && stream.is_full();
-            match stream.is_unresponsive() {
+            let stall = match stream.is_unresponsive() {
                 true if is_full || self.is_sync.load(Relaxed) => Some(Stall::ReplicaUnresponsive),
                 _ => is_full.then_some(Stall::ReplicaBacklog),
-            }
+            };
+            stall.inspect(|_| self.latest_stalling.store(stream.offsets.id, Relaxed))
         };
         // An unresponsive replica counts before a slow one, because that stall does not end by itself.
         self.slot(slot)
             .streams()
             .filter_map(stall_reason)
             .max_by_key(|it| *it == Stall::ReplicaUnresponsive)
+    }
+
+    /// Returns the replica that has last made a command wait before it ran.
+    pub(crate) fn latest_stalling_replica(&self) -> Option<NodeId> {
+        self.replica_of(self.latest_stalling.load(Relaxed))
+    }
+
+    /// Returns the replica of a stream that is open, or that was closed last.
+    pub(super) fn replica_of(&self, stream: StreamId) -> Option<NodeId> {
+        let streams = self.streams.load();
+        let open =
+            streams.iter().find(|it| it.offsets.id == stream).map(|it| it.replica.id.clone());
+        open.or_else(|| Some(self.latest_closed.lock().clone().filter(|it| it.0 == stream)?.1))
     }
 
     /// Returns whether this node sends the changes of a slot to `replica`.

@@ -173,7 +173,7 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
 
 #[test]
 fn the_loss_of_a_slot_fails_no_later_reply_of_the_slots_that_share_its_stream() {
-    let durability = Durability::new(None, Arc::default());
+    let durability = Durability::with_log(None, Arc::default());
     let streams = SLOTS.map(|slot| durability.replication.add_replica(slot, &node_ref(0)));
     let earlier = write_record(&durability, SLOTS[1]);
     durability.replication.revoke_tickets(SLOTS[0], |_| true);
@@ -185,7 +185,7 @@ fn the_loss_of_a_slot_fails_no_later_reply_of_the_slots_that_share_its_stream() 
 
 #[test]
 fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
-    let replication = Durability::new(None, Arc::default()).replication;
+    let replication = Durability::with_log(None, Arc::default()).replication;
     let may_lose_in = |mode| {
         replication.set_policy(ClusterPolicy { replicas: 1, mode, ..ClusterPolicy::default() });
         replication.may_lose_writes_in_failover()

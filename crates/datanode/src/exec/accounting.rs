@@ -1,4 +1,4 @@
-//! The accounting step: command statistics, error statistics, slow log and latency monitor.
+//! The accounting step: command statistics, error statistics, and the slow commands within scripts and transactions.
 //!
 //! The node to which the client is connected records each request once, when its reply is final. So a request counts as one
 //! call however often it was tried, and into however many parts it was split.
@@ -8,50 +8,58 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Limits, Progress, RequestParser};
+use bytes::BufMut;
 
 use crate::node::Node;
 use crate::pubsub::monitor;
-use crate::state::stats::{CallCount, CallReport, SlowCall};
+use crate::state::stats::{CallCount, CallReport, SlowCall, write_excerpt};
 
 /// The arguments of a request, which only the slow log needs.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestArgs<'a> {
     Parsed(Args<'a>),
     Encoded(&'a [u8]),
+    /// The output of [`write_excerpt`].
+    Excerpt(&'a [u8]),
+}
+
+impl RequestArgs<'_> {
+    /// Appends the [excerpt](write_excerpt) of the request.
+    pub(crate) fn write_excerpt(self, out: &mut impl BufMut) {
+        match self {
+            Self::Parsed(args) => write_excerpt(args, out),
+            Self::Excerpt(excerpt) => out.put_slice(excerpt),
+            Self::Encoded(request) => {
+                let mut parser = RequestParser::new(Limits::default());
+                if let Ok(Progress::Request { .. }) = parser.parse(request) {
+                    write_excerpt(parser.args(request), out);
+                }
+            }
+        }
+    }
 }
 
 /// Records a request of the client with this id, and the commands that it has called. Must be called on a worker.
 #[inline(always)]
-pub(crate) fn record(
-    node: &Node,
-    client_id: u64,
-    spec: &Spec,
-    args: RequestArgs<'_>,
-    report: &CallReport,
-    reply: &[u8],
-) {
-    if report.is_empty() && reply.first() != Some(&b'-') {
-        node.stats.calls.count(number(spec), 1);
-    } else {
-        record_details(node, client_id, TABLE[number(spec)], args, report, reply);
+pub(crate) fn record(node: &Node, client_id: u64, spec: &Spec, report: &CallReport, reply: &[u8]) {
+    if !record_plain(node, spec, report, reply) {
+        record_details(node, client_id, TABLE[number(spec)], report, reply);
     }
 }
 
+/// Records a request if there is nothing to record but one successful call. Otherwise it does nothing and returns false.
+#[inline(always)]
+pub(crate) fn record_plain(node: &Node, spec: &Spec, report: &CallReport, reply: &[u8]) -> bool {
+    let is_plain = report.is_empty() && reply.first() != Some(&b'-');
+    if is_plain {
+        node.stats.calls.count(number(spec), 1);
+    }
+    is_plain
+}
+
 #[inline(never)]
-fn record_details(
-    node: &Node,
-    client_id: u64,
-    spec: &Spec,
-    args: RequestArgs<'_>,
-    report: &CallReport,
-    reply: &[u8],
-) {
+fn record_details(node: &Node, client_id: u64, spec: &Spec, report: &CallReport, reply: &[u8]) {
     let stats = &node.stats;
-    let micros = report.timing.mean_nanos() / 1000;
-    let log_slow = |call| {
-        let client = node.clients.address_and_name(client_id).unwrap_or_default();
-        stats.slow_log.add(call, clock::unix_millis() / 1000, client);
-    };
     let call = CallCount::new(spec, (!report.is_rejected).then_some(report.timing), reply);
     let mut is_counted = false;
     if let Some(nested) = &*report.nested {
@@ -64,7 +72,7 @@ fn record_details(
             }
             is_counted |= nested.error_code == call.error_code;
         }
-        nested.slow.iter().cloned().for_each(log_slow);
+        nested.slow.iter().for_each(|call| log_nested(node, client_id, call.clone()));
         if !nested.monitored.is_empty() {
             monitor::publish_all(&node.pubsub.broker, &node.clients, client_id, &nested.monitored);
         }
@@ -89,21 +97,12 @@ fn record_details(
     }
     stats.calls.add(&call);
     stats.errors.add(&call.error_code, (!is_counted).into());
-    if stats.spikes.is_spike(micros) {
-        let event = if spec.is_short() { "fast-command" } else { "command" };
-        stats.spikes.add(event, micros, clock::unix_millis() / 1000);
-    }
-    if stats.slow_log.wants(spec, report.timing) {
-        let mut parser = RequestParser::new(Limits::default());
-        let args = match args {
-            RequestArgs::Parsed(args) => args,
-            RequestArgs::Encoded(request) => match parser.parse(request) {
-                Ok(Progress::Request { .. }) => parser.args(request),
-                _ => return,
-            },
-        };
-        log_slow(SlowCall::new(args, report.timing));
-    }
+}
+
+/// Adds a command that was slow within a script or a transaction to the slow log.
+pub(crate) fn log_nested(node: &Node, client_id: u64, call: SlowCall) {
+    let client = node.clients.address_and_name(client_id).unwrap_or_default();
+    node.stats.slow_log.add(call, clock::unix_millis() / 1000, client, None, false);
 }
 
 /// Records that a command was refused because database `db` is sharded. `names` has the command, and then its caller if there is one.

@@ -65,9 +65,12 @@ pub(crate) async fn wait(
 ) -> WaitOutcome {
     let spec = request.spec;
     let end_ms = clock::boot_millis().saturating_add(budget_ms);
-    match wait_for_element(node, slot, request, budget_ms).await {
+    let mut blocked_micros = 0;
+    match wait_for_element(node, slot, request, budget_ms, &mut blocked_micros).await {
         WaitOutcome::Reply(done) => {
-            WaitOutcome::Reply(done.pass(&node.pubsub, &node.network, spec.is_write()).await)
+            let mut done = done.pass(&node.pubsub, &node.network, spec.is_write()).await;
+            done.report.blocked_micros = blocked_micros;
+            WaitOutcome::Reply(done)
         }
         // The client may be told next that there is no element, which only the owner can know.
         WaitOutcome::Again(args)
@@ -87,12 +90,14 @@ pub(crate) async fn wait(
     }
 }
 
-/// Does the work of [`wait`], but returns a reply that may still have to wait for replicas.
+/// Does the work of [`wait`], but returns a reply that may still have to wait for replicas. Sets `blocked_micros` to the time for
+/// which the request has waited for an element.
 async fn wait_for_element(
     node: &Arc<Node>,
     slot: Slot,
     request: BlockedRequest,
     budget_ms: u64,
+    blocked_micros: &mut u32,
 ) -> WaitOutcome<Gated<Completion>> {
     let mut changes = node.slots.changes();
     let mut turn = None;
@@ -151,7 +156,9 @@ async fn wait_for_element(
     };
     drop((request, turn, pinned));
     let _guard = WaiterGuard { node, waiter: &waiter };
+    let began_nanos = clock::boot_nanos();
     wait_in_queue(node, &waiter, timeout).await;
+    *blocked_micros = u32::try_from((clock::boot_nanos() - began_nanos) / 1000).unwrap_or(u32::MAX);
     end_wait(node, slot, &waiter).await
 }
 

@@ -16,7 +16,7 @@ use crate::gated::Gated;
 use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::state::stall::Stall;
-use crate::state::stats::Completion;
+use crate::state::stats::{CauseKind, Completion};
 
 /// A script or SORT finds its undeclared keys one by one, and starts over for each. After this many attempts it counts as slow.
 const ATTEMPTS_MAX: usize = 256;
@@ -50,7 +50,7 @@ impl<'n> PinnedValues<'n> {
         let permits = spill::pin_permits(&node.memory, bytes);
         if needs_room {
             // Before further permits are taken, which reads can use meanwhile. The earlier permit stays, since its pins do.
-            spill::until_room(&node.memory).await;
+            node.stats.delays.during(CauseKind::Memory, spill::until_room(&node.memory)).await;
         }
         self.permit = None;
         self.permit = match spill.pin_budget.try_acquire_many(permits) {
@@ -58,18 +58,23 @@ impl<'n> PinnedValues<'n> {
             Err(_) => {
                 // A command that waits for permits holds nothing, so the budget limits the memory, and there is no deadlock.
                 self.pins.clear();
-                spill.pin_budget.acquire_many(permits).await.ok()
+                node.stats
+                    .delays
+                    .during(CauseKind::Disk, spill.pin_budget.acquire_many(permits))
+                    .await
+                    .ok()
             }
         };
         if needs_room {
             // Earlier holders of the permits may have taken the room. The spiller needs no permit.
-            spill::until_room(&node.memory).await;
+            node.stats.delays.during(CauseKind::Memory, spill::until_room(&node.memory)).await;
         }
         if !self.values.is_empty() {
             self.readmission.pinned_bytes =
                 if needs_room { spill::pinned_bytes(&node.memory) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
-            self.pins = spill::pin(&node.memory, self.values.clone()).await;
+            let pins = spill::pin(&node.memory, self.values.clone());
+            self.pins = node.stats.delays.during(CauseKind::Disk, pins).await;
         }
     }
 

@@ -24,7 +24,7 @@ use crate::gated::Gated;
 use crate::node::Node;
 use crate::state::slots::busy::{CHECKOUT_THREADS_MAX, OffloadedCall, busy_error};
 use crate::state::stall::Stall;
-use crate::state::stats::{CallReport, Completion};
+use crate::state::stats::{CallReport, CauseKind, Completion};
 use crate::util::notify;
 
 /// Most keys of a snapshot, which is taken under the slot's lock.
@@ -57,7 +57,8 @@ pub(crate) async fn run(
     let reads_snapshot =
         may_read_snapshot(call.head.spec) && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
-        let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
+        let turn = wait_for_turn(node, &call, &slots, reads_snapshot);
+        let turn = node.stats.delays.during(CauseKind::Execution, turn).await;
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;
         // The keys may have got new leases during the wait. If admission refused the command for them, it would lose its turn.
@@ -119,7 +120,8 @@ pub(crate) async fn run(
             result.map(|()| Gated::new(Completion { reply: out, report: invocation.report }, hold));
         drop(sender.send((result, permit)));
     });
-    let result = result.await.map_or(Err(NotRun::Stalled(Stall::Busy)), |(result, _permit)| result);
+    let result = node.stats.delays.during(CauseKind::Execution, result).await;
+    let result = result.map_or(Err(NotRun::Stalled(Stall::Busy)), |(result, _permit)| result);
     drop(pinned);
     if matches!(result, Err(NotRun::Stalled(_))) {
         notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;

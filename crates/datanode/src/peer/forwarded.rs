@@ -33,6 +33,7 @@ use super::link::wire::parse_request;
 use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, slots_of};
+use crate::exec::latency::note_stall;
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
@@ -163,6 +164,14 @@ impl PendingRequests {
             .any(|it| it.ends_by_itself(has_namenode))
     }
 
+    /// Notes as a delay that the commands have waited for their slots since `since_ms`.
+    pub(crate) fn note_delay(&self, node: &Node, since_ms: u64) {
+        if let Some((_, stall)) = self.indices.first() {
+            // A command without a stall waits for the topology in which its slot has migrated here.
+            note_stall(node, stall.unwrap_or(Stall::Migration), None, since_ms);
+        }
+    }
+
     /// Returns whether one of the commands that have not run yet is slow, so that [`FrameHeader::run_offloaded`] has to run it on a
     /// background thread.
     pub(crate) fn needs_offload(&self) -> bool {
@@ -199,7 +208,7 @@ pub(crate) fn run_frames(
     let mut used_bytes = 0;
     let mut received = 0;
     for (forward, commands, end) in &frames {
-        let frame = FrameHeader::new(forward, deferred.origin());
+        let frame = FrameHeader::new(forward, deferred.origin(), now_ms);
         let commands = parsed.frame(commands.clone(), forward.requests, forward.ids);
         if frame.is_coalesced {
             count_duplicates(node, forward, &commands, UnixMillis(now_micros / 1000));
@@ -292,14 +301,27 @@ pub(crate) struct FrameHeader {
     tracker_id: u64,
     /// Whether the forwarding node passes each reply on to several requests.
     is_coalesced: bool,
+    /// When the frame was read, in milliseconds since boot.
+    received_ms: u64,
 }
 
 impl FrameHeader {
-    fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
+    fn new(forward: &ForwardRequest<'_>, origin: u64, received_ms: u64) -> Self {
         let ForwardRequest { id, db, version, topology, count, tracker_id, reply_credit, .. } =
             *forward;
         let is_coalesced = !forward.duplicates.is_empty();
-        Self { id, count, db, version, topology, reply_credit, origin, tracker_id, is_coalesced }
+        Self {
+            id,
+            count,
+            db,
+            version,
+            topology,
+            reply_credit,
+            origin,
+            tracker_id,
+            is_coalesced,
+            received_ms,
+        }
     }
 
     /// Retries the forwarded commands that could not run earlier. Returns those that still cannot run, and what the answer has to wait

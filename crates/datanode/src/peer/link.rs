@@ -8,6 +8,7 @@ pub(super) mod error;
 pub(super) mod exchange;
 pub(super) mod expiry;
 pub(super) mod fragments;
+pub(super) mod handler;
 mod in_flight;
 mod queue_delay;
 pub(crate) mod reachability;

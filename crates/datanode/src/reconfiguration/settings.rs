@@ -54,7 +54,7 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
                 .inspect(|log| log.set_policy(FsyncPolicy::parse(&new.fsync).unwrap_or_default()));
         },
         "latency-monitor-threshold" => {
-            |node, new| node.stats.spikes.millis_min.store(new.latency_monitor_threshold, Relaxed)
+            |node, new| node.stats.set_spike_millis(new.latency_monitor_threshold)
         }
         "maxclients" => {
             |node, new| node.clients.set_max(new.maxclients.min(node.clients.ceiling()))

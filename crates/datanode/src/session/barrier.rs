@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use annulet_commands::Run;
+use annulet_commands::{NodeCommand, Run};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply};
 use bytes::BytesMut;
@@ -17,7 +17,7 @@ use super::connection::request::Request;
 use super::connection::state::{ConnectionState, is_rejection};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
-use crate::state::stats::{CallReport, Timing};
+use crate::state::stats::{CallReport, CauseKind, Timing};
 
 /// A command that runs in a task of its own, such as BLPOP or SCAN. It is a barrier: the connection starts no later request until the
 /// command has finished.
@@ -54,6 +54,10 @@ where
         head.spec.run,
         Run::Session(_) | Run::Node(..) | Run::PubSub(_) | Run::Blocking(_)
     ));
+    let is_wait =
+        matches!(head.spec.node_command(), Some(NodeCommand::Wait | NodeCommand::WaitAof));
+    let is_blocking = matches!(head.spec.run, Run::Blocking(_));
+    shared.barrier.waits_on_purpose.set(is_wait || is_blocking);
     shared.set_barrier_bytes(command.args.memory_bytes());
     shared.count();
     let shared = Rc::clone(shared);
@@ -72,7 +76,7 @@ where
             outcome = run(&shared, &command, &mut out) => Some(outcome),
         };
         shared.barrier.is_writing.set(false);
-        let is_blocking = matches!(head.spec.run, Run::Blocking(_));
+        shared.barrier.waits_on_purpose.set(false);
         if is_blocking && outcome.is_none() {
             return;
         }
@@ -87,13 +91,19 @@ where
             Reply::new(&mut out, head.version).error(error);
             report.is_rejected |= is_rejection(error);
         }
+        if is_wait {
+            shared.times.exclude_wait(u64::MAX);
+        }
+        let execution_nanos = report.execution_nanos();
         if report.timing.weight == 0 && !report.is_rejected {
             // As in Redis, the time for which a client is blocked does not count.
             let nanos =
                 if is_blocking { 0 } else { clock::monotonic_nanos().saturating_sub(began) };
             report.timing = Timing { nanos, weight: 1 };
         }
-        shared.record(head.spec, RequestArgs::Parsed(command.args.as_args()), &report, &out);
+        shared.record(head.spec, &report, &out);
+        let args = RequestArgs::Parsed(command.args.as_args());
+        shared.report_late_reply(reply_index, head.spec, args, execution_nanos);
         if outcome.is_none() {
             return;
         }
@@ -108,15 +118,17 @@ where
 }
 
 /// Keeps the connection from starting further requests until the async closure `wait` has finished in a new task. No reply is written.
+/// `cause` is what the requests wait for meanwhile.
 pub(super) fn wait_for(
     shared: &Rc<ConnectionState>,
+    cause: CauseKind,
     wait: impl AsyncFnOnce(&ConnectionState) + 'static,
 ) {
     let shared = Rc::clone(shared);
     shared.barrier.is_running.set(true);
     shared.count();
     tokio::task::spawn_local(async move {
-        wait(&shared).await;
+        shared.node.stats.delays.during(cause, wait(&shared)).await;
         shared.barrier.is_running.set(false);
         shared.count();
         shared.wake.raise();

@@ -21,6 +21,7 @@ use bytes::BytesMut;
 use super::ConnectionLoop;
 use super::connection::Connection;
 use super::connection::features::{CORKED_BYTES_MAX, Cork};
+use super::connection::latency::{FinishedRuns, RequestRun};
 use super::connection::request::{BatchFlow, Request};
 use crate::exec::run;
 use crate::node::Node;
@@ -42,6 +43,8 @@ pub(crate) struct WorkerBuffers {
     pub(super) pool: BufferPool,
     batch: Batch,
     requests: Vec<ParsedRequest>,
+    /// The runs of the current batch, except for the last one.
+    runs: Vec<RequestRun>,
 }
 
 /// A request that has been parsed but has not run yet: its command, the slot and hash of its first key, and its length.
@@ -121,6 +124,9 @@ impl ConnectionLoop {
         }
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
+        if !input.is_empty() {
+            self.connection.shared.times.begin_batch(input.len(), self.unread_since_ms.is_some());
+        }
         let end = self.read_batch(&input, buffers);
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
         let mut used_bytes = 0;
@@ -133,10 +139,16 @@ impl ConnectionLoop {
             !is_paused && self.dispatcher.allows_fast_path(&self.connection, &node, now_micros);
         let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
+        let mut run_spec = runnable.first().and_then(|it| it.spec);
+        let mut run_start = 0;
         for (index, request) in runnable.iter().enumerate() {
             // For the first request this was checked by the caller.
             if index > 0 && (self.connection.session.closing || self.must_stop()) {
                 break;
+            }
+            if request.spec.map(std::ptr::from_ref) != run_spec.map(std::ptr::from_ref) {
+                buffers.runs.extend(self.connection.shared.end_run(run_spec, index - run_start));
+                (run_spec, run_start) = (request.spec, index);
             }
             let args = buffers.batch.args(index, &input);
             let bytes = used_bytes..used_bytes + request.length;
@@ -163,6 +175,11 @@ impl ConnectionLoop {
         // Nothing is popped for a client that is gone, and no later request runs without the pop.
         self.connection.session.closing |= first_pop == Some(ran);
         let all_ran = ran == buffers.requests.len();
+        let last_run = self.connection.shared.end_run(run_spec, ran - run_start);
+        self.time_batch(buffers, last_run, &input);
+        // The rest of an incomplete request has not been read yet.
+        let is_read_out = all_ran && matches!(end, BatchEnd::Input { .. });
+        self.connection.shared.times.consume(if is_read_out { usize::MAX } else { used_bytes });
         if !all_ran {
             buffers.batch.put_back(&mut input);
         }
@@ -180,6 +197,24 @@ impl ConnectionLoop {
         }
         self.connection.socket.input = input;
         more
+    }
+
+    /// Counts the latencies of a batch that has run, and reports the batch if its requests were fast but had to wait for their turn.
+    #[inline(always)]
+    fn time_batch(&self, buffers: &mut WorkerBuffers, last_run: Option<RequestRun>, input: &[u8]) {
+        let shared = &self.connection.shared;
+        let mut finished = FinishedRuns::default();
+        if !buffers.runs.is_empty() {
+            buffers.runs.drain(..).for_each(|run| shared.finish_or_keep(run, &mut finished));
+        }
+        if let Some(run) = last_run {
+            shared.finish_or_keep(run, &mut finished);
+        }
+        if finished.nanos / 1000 >= shared.node.stats.slow_micros_min()
+            && let Some(spec) = buffers.requests.first().and_then(|it| it.spec)
+        {
+            shared.report_batch(spec, buffers.batch.args(0, input), finished.count);
+        }
     }
 
     /// Decides after a batch whether the connection is [corked](Cork), so that its ready replies wait for the responses of other nodes.

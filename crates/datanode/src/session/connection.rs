@@ -8,6 +8,7 @@ pub(super) mod failover;
 pub(super) mod features;
 pub(super) mod frame;
 pub(super) mod held_replies;
+pub(super) mod latency;
 pub(super) mod order;
 pub(super) mod replies;
 mod reply_sizes;
@@ -24,7 +25,6 @@ use annulet_resp::{Error, Reply};
 
 use self::request::Request;
 use self::state::ConnectionState;
-use crate::exec::accounting::RequestArgs;
 use crate::state::clients::Client;
 use crate::state::stats::CallReport;
 use crate::util::socket::Socket;
@@ -80,12 +80,8 @@ impl Connection {
             Reply::new(&mut out, version).error(&error);
         }
         let timing = self.shared.node.stats.calls.stop_timer(spec, args, began);
-        self.shared.record(
-            spec,
-            RequestArgs::Parsed(args),
-            &CallReport { timing, ..CallReport::default() },
-            &out,
-        );
+        let report = CallReport { timing, ..CallReport::default() };
+        self.shared.record_at_once(&self.shared.node, spec, args, &report, &out);
         self.reply(|reply| reply.raw(&out));
     }
 
@@ -94,9 +90,7 @@ impl Connection {
     pub(crate) fn reply_error(&mut self, spec: Option<&Spec>, error: &Error) {
         let out = state::encode(error);
         match spec {
-            Some(spec) => {
-                self.shared.record(spec, RequestArgs::Encoded(&[]), &CallReport::rejected(), &out)
-            }
+            Some(spec) => self.shared.record(spec, &CallReport::rejected(), &out),
             None => self.shared.node.stats.errors.add(&error.code(), 1),
         }
         self.reply(|reply| reply.raw(&out));

@@ -2,12 +2,14 @@
 
 use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
-use annulet_ring::Slot;
+use annulet_ring::{NodeRef, Slot};
 
 use crate::exec::call::NotRun;
+use crate::exec::latency::note_stall;
 use crate::node::Node;
 use crate::state::network::Network;
 use crate::state::stall::Stall;
+use crate::state::stats::CauseKind;
 use crate::util::notify;
 
 /// The reason why a command cannot run now.
@@ -48,6 +50,20 @@ impl WaitReason {
     /// Returns the client's error (`-TRYAGAIN` or `-CLUSTERDOWN`) for a command that timed out for this reason without having run.
     pub(crate) fn error(&self, network: &Network, slot: Slot) -> Error {
         network.explain_wait(self.plain_error(slot))
+    }
+
+    /// Notes that a command has waited for this reason since `since_ms`, while its slot belonged to `owner`.
+    pub(crate) fn note_delay(&self, node: &Node, owner: Option<&NodeRef>, since_ms: u64) {
+        let owner = owner.map(|it| it.id.clone());
+        let (kind, at) = match self {
+            Self::Stalled(stall) => return note_stall(node, *stall, None, since_ms),
+            Self::StalledAtOwner(stall) => return note_stall(node, *stall, owner, since_ms),
+            Self::Unavailable | Self::AwaitingCommit => (CauseKind::Migration, owner),
+            Self::Overloaded | Self::Unreachable(_) => (CauseKind::Node, owner),
+            Self::UnreadReplies | Self::NeedsCredit(_) => (CauseKind::Memory, None),
+            Self::NoOwner => (CauseKind::Failover, None),
+        };
+        node.stats.delays.note(kind, at, since_ms);
     }
 
     fn plain_error(&self, slot: Slot) -> Error {
@@ -118,7 +134,9 @@ impl<'a> Retry<'a> {
     /// Returns the error for the client if the deadline has passed and the timeout does not restart.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
         let pause = self.backoff.next_wait().min(notify::until(self.deadline()));
+        let owner = self.node.topology.view().owner(slot).cloned();
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;
+        reason.note_delay(self.node, owner.as_ref(), self.since_ms);
         if clock::boot_millis() < self.deadline() {
             return Ok(());
         }

@@ -3,6 +3,7 @@
 //! sums the lines up.
 
 mod calls;
+mod delays;
 mod errors;
 mod hot_keys;
 mod hot_slots;
@@ -25,6 +26,7 @@ use annulet_ring::Slot;
 use annulet_store::Db;
 
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
+pub(crate) use self::delays::{Cause, CauseKind, Delays, EXPLAINED_MS_MIN};
 pub(crate) use self::errors::ErrorCounts;
 use self::hot_keys::HotKeys;
 pub(crate) use self::hot_slots::HotSlots;
@@ -34,7 +36,7 @@ pub(crate) use self::report::{
 };
 use self::sharding_refusals::ShardingRefusals;
 use self::slot_loads::SlotLoads;
-pub(crate) use self::slow_log::{SlowCall, SlowLog, password_predicate};
+pub(crate) use self::slow_log::{SlowCall, SlowLog, password_predicate, write_excerpt};
 use super::stall::Stall;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::util::histogram::Histogram;
@@ -75,6 +77,9 @@ pub(crate) struct Stats {
     pub(crate) oversized_slots: parking_lot::Mutex<Vec<Slot>>,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
+    pub(crate) delays: Arc<Delays>,
+    /// The lower one of the thresholds of the slow log and of the latency monitor, in microseconds.
+    slow_micros_min: AtomicU64,
     /// The values of the counters at the last CONFIG RESETSTAT. The counters themselves only rise.
     baseline: Mutex<CounterBaseline>,
     pub(crate) connections_received: AtomicU64,
@@ -178,11 +183,14 @@ pub(crate) struct ConnectionCounters {
 impl Stats {
     /// Creates counters for a node with this many workers.
     pub(crate) fn new(workers: usize) -> Self {
-        Self {
+        let stats = Self {
             workers: (0..workers).map(|_| WorkerCounters::default()).collect(),
             calls: CommandCounters::new(workers),
+            delays: Arc::new(Delays::new(workers)),
             ..Self::default()
-        }
+        };
+        stats.update_threshold();
+        stats
     }
 
     /// Adds the counts of a connection and resets them. Must be called on the worker's own thread: only that thread
@@ -257,6 +265,7 @@ impl Stats {
         *self.baseline() = counted;
         self.calls.reset();
         self.errors.reset();
+        self.delays.reset();
         self.refusals.reset();
         self.sharding_refusals.reset();
         self.stalls.iter().for_each(|count| count.store(0, Relaxed));
@@ -326,6 +335,29 @@ impl Stats {
     pub(crate) fn set_slow_log_micros(&self, micros_min: u64) {
         self.slow_log.micros_min.store(micros_min, Relaxed);
         self.calls.measure_all(micros_min < SHORT_COMMAND_MICROS_MAX);
+        self.update_threshold();
+    }
+
+    /// Sets `latency-monitor-threshold`.
+    pub(crate) fn set_spike_millis(&self, millis_min: u64) {
+        self.spikes.millis_min.store(millis_min, Relaxed);
+        self.update_threshold();
+    }
+
+    fn update_threshold(&self) {
+        let spike_micros = match get(&self.spikes.millis_min) {
+            0 => u64::MAX,
+            millis => millis.saturating_mul(1000),
+        };
+        let micros = get(&self.slow_log.micros_min).min(spike_micros);
+        self.slow_micros_min.store(micros, Relaxed);
+        self.delays.set_threshold(micros);
+    }
+
+    /// Returns the latency in microseconds from which the slow log or the latency monitor reports a request.
+    #[inline]
+    pub(crate) fn slow_micros_min(&self) -> u64 {
+        get(&self.slow_micros_min)
     }
 }
 

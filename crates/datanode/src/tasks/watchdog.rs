@@ -83,6 +83,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let now_ms = clock::boot_millis();
         let report = watchdog.measure(&node, now_ms.saturating_sub(measured_ms));
         *node.lifecycle.health.report.lock() = report;
+        node.stats.delays.note_tick(now_ms, now_ms + TICK_MS);
         measured_ms = now_ms;
     }
 }

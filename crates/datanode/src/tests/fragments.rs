@@ -33,10 +33,10 @@ async fn a_large_value_travels_in_fragments_and_short_requests_pass_it() {
 
     link.send(&forward(3, &[OPEN])).await;
     let reply = format!("${}\r\n{value}\r\n", value.len());
-    // The first calls of a command are timed, so a report of 32 bytes follows in the last fragment.
-    let reply = [reply.as_bytes(), &[0; 32]].concat();
+    // The first calls of a command are timed, so a report of 36 bytes follows in the last fragment.
+    let reply = [reply.as_bytes(), &[0; 36]].concat();
     let fragments = cut(3, &answer(3, &[reply.len() as i32 | 1 << 30], &reply)).concat();
-    link.receives(&fragments[..fragments.len() - 34]).await;
+    link.receives(&fragments[..fragments.len() - 38]).await;
 }
 
 #[tokio::test]

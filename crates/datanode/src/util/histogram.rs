@@ -14,6 +14,7 @@ const BUCKETS: usize = (DOUBLINGS + 1) * BUCKETS_PER_DOUBLING;
 #[derive(Debug)]
 pub(crate) struct Histogram {
     buckets: Box<[AtomicU64]>,
+    sum: AtomicU64,
     max: AtomicU64,
 }
 
@@ -21,6 +22,7 @@ impl Default for Histogram {
     fn default() -> Self {
         Self {
             buckets: (0..BUCKETS).map(|_| AtomicU64::default()).collect(),
+            sum: AtomicU64::new(0),
             max: AtomicU64::new(0),
         }
     }
@@ -33,16 +35,42 @@ impl Histogram {
     }
 
     /// Counts a value `count` times.
+    #[inline]
     pub(crate) fn record_many(&self, value: u64, count: u64) {
         if let Some(bucket) = self.buckets.get(bucket_of(value)) {
             bucket.fetch_add(count, Relaxed);
         }
-        self.max.fetch_max(value, Relaxed);
+        self.sum.fetch_add(value.wrapping_mul(count), Relaxed);
+        if value > self.max() {
+            self.max.fetch_max(value, Relaxed);
+        }
+    }
+
+    /// Adds all values of another histogram.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (bucket, added) in self.buckets.iter_mut().zip(&other.buckets) {
+            *bucket.get_mut() += added.load(Relaxed);
+        }
+        self.sum.fetch_add(other.sum(), Relaxed);
+        self.max.fetch_max(other.max(), Relaxed);
+    }
+
+    /// Returns the sum of all values, modulo 2^64.
+    pub(crate) fn sum(&self) -> u64 {
+        self.sum.load(Relaxed)
+    }
+
+    /// Returns how many values are less than `bound`, which must be a power of two.
+    pub(crate) fn count_below(&self, bound: u64) -> u64 {
+        self.buckets.iter().take(bucket_of(bound)).map(|bucket| bucket.load(Relaxed)).sum()
     }
 
     /// Removes all values.
     pub(crate) fn clear(&self) {
-        self.buckets.iter().chain([&self.max]).for_each(|counter| counter.store(0, Relaxed));
+        self.buckets
+            .iter()
+            .chain([&self.sum, &self.max])
+            .for_each(|counter| counter.store(0, Relaxed));
     }
 
     /// Returns the number of values.
@@ -54,13 +82,9 @@ impl Histogram {
     /// all.
     pub(crate) fn below_powers(&self, first: u32) -> Vec<(u64, u64)> {
         let all = self.count();
-        let below = |power: u32| {
-            let buckets = self.buckets.iter().take(bucket_of(1 << power));
-            (1 << power, buckets.map(|bucket| bucket.load(Relaxed)).sum())
-        };
         let mut powers: Vec<(u64, u64)> = Vec::new();
         for power in first..40 {
-            powers.push(below(power));
+            powers.push((1 << power, self.count_below(1 << power)));
             if powers.last().is_some_and(|(_, count)| *count >= all) {
                 break;
             }

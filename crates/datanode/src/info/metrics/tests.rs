@@ -10,7 +10,7 @@ use super::*;
 use crate::config::Config;
 use crate::node::Node;
 use crate::reconfiguration::assignment;
-use crate::state::stats::{CallCount, ConnectionCounters, Timing, add, set_worker};
+use crate::state::stats::{ConnectionCounters, add};
 use crate::state::workers::Workers;
 
 fn node() -> Arc<Node> {
@@ -93,12 +93,7 @@ fn a_reset_lets_counters_begin_anew_in_info_and_for_prometheus_and_nothing_else(
 #[test]
 fn quantiles_are_labelled_as_by_redis_exporter() {
     let node = node();
-    set_worker(0);
-    node.stats.calls.add(&CallCount::new(
-        annulet_commands::TABLE[0],
-        Some(Timing { nanos: 5_000, weight: 1 }),
-        b"",
-    ));
+    node.stats.calls.add_latency(0, 5_000, 1);
     let text = exposition(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
     for quantile in ["50", "99", "99.9"] {
         assert!(text.contains(&format!("quantile=\"{quantile}\"}}")), "{quantile}: {text}");

@@ -24,8 +24,8 @@ use super::{FrameHeader, HeldAnswer, PendingRequests};
 use crate::gated::Hold;
 use crate::node::Node;
 use crate::peer::link::fragments::FrameWriter;
-use crate::peer::link::wire::AnswerFrame;
 use crate::peer::link::wire::forward::{ForwardStatus, ResultWriter};
+use crate::peer::link::wire::{AnswerFrame, DelayFrame};
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::state::stats;
 use crate::util::notify;
@@ -135,6 +135,17 @@ impl DeferredReplies {
         clock::boot_millis() + timeout_ms
     }
 
+    /// Tells the forwarding node why the next answer to a frame is late, if it is late and the cause is known.
+    fn explain_delay(&self, node: &Node, frame: FrameHeader, now_ms: u64) {
+        let delays = &node.stats.delays;
+        if delays.is_long(frame.received_ms, now_ms)
+            && let Some(cause) = delays.explain(&node.topology.me().id, frame.received_ms..now_ms)
+        {
+            let delay = DelayFrame { id: frame.id, millis: now_ms - frame.received_ms, cause };
+            self.ready.borrow_mut().add(frame.id, |out| delay.encode(out));
+        }
+    }
+
     /// Waits until the unsent answers are below their size limit, or until the connection has ended.
     async fn room(&self) {
         while !self.has_room() && !self.closed.get() {
@@ -166,6 +177,7 @@ impl DeferredReplies {
         };
         // These bytes were counted when the answer was held. From here on they count as part of `ready`, or are dropped.
         self.held_bytes.set(self.held_bytes.get() - bytes.len());
+        self.explain_delay(node, frame, clock::boot_millis());
         self.ready.borrow_mut().add(frame.id, |out| match outcome {
             Ok(()) => out.extend_from_slice(&bytes),
             Err(failure) => {
@@ -308,13 +320,19 @@ pub(crate) fn release_held(node: &Arc<Node>, deferred: &Rc<DeferredReplies>) {
     let now_ms = clock::boot_millis();
     deferred.held.borrow_mut().remove(|answer, bytes| {
         let frame = answer.frame;
+        if answer.verdict.is_pending() && now_ms < answer.held_ms + TIMEOUT_MS_MIN {
+            return false;
+        }
+        if node.stats.delays.is_long(answer.held_ms, now_ms) {
+            node.durability.note_wait(&answer.ticket, answer.awaited, answer.held_ms);
+        }
         match answer.verdict {
             Poll::Ready(Ok(())) => {
+                deferred.explain_delay(node, frame, now_ms);
                 deferred.held_bytes.set(deferred.held_bytes.get() - bytes.len());
                 deferred.ready.borrow_mut().add(frame.id, |out| out.extend_from_slice(bytes));
                 return true;
             }
-            Poll::Pending if now_ms < answer.held_ms + TIMEOUT_MS_MIN => return false,
             Poll::Pending => _ = deferred.send_keepalive(frame, 0),
             Poll::Ready(Err(_)) => {}
         }
@@ -373,6 +391,8 @@ async fn run_pending(
     let timeout_ms = deadline.saturating_sub(clock::boot_millis()).max(TIMEOUT_MS_MIN);
     stats::add(&node.stats.waiting, 1);
     let mut bytes = pending.bytes();
+    let since_ms = clock::boot_millis();
+    let mut explained_ms = 0;
     loop {
         changes.mark_unchanged();
         // The sender may retry elsewhere once the link has ended, so nothing more may begin here.
@@ -427,6 +447,12 @@ async fn run_pending(
         let may_extend_deadline = pending.may_extend_deadline(node);
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + timeout_ms / 4)).await;
         let now = clock::boot_millis();
+        pending.note_delay(node, since_ms);
+        // The frame may be woken very often, so its cause is sent again only when its wait has doubled.
+        if now - since_ms > 2 * explained_ms {
+            deferred.explain_delay(node, frame, now);
+            explained_ms = now - since_ms;
+        }
         // Early enough that the sender has time left to ask a new owner.
         if now + timeout_ms / 2 >= deadline && may_extend_deadline {
             deadline = deferred.send_keepalive(frame, timeout_ms);
@@ -462,6 +488,7 @@ async fn run_offloaded(
                 return;
             }
             done = &mut work => {
+                deferred.explain_delay(node, frame, clock::boot_millis());
                 let mut ready = deferred.ready.borrow_mut();
                 match done {
                     Some((index, reply)) => frame.answer_one(index, reply, &mut ready),

@@ -9,7 +9,7 @@
 
 use std::task::{Context, Poll};
 
-use annulet_cluster::gate::{Ticket, Verdict};
+use annulet_cluster::gate::{StreamId, Ticket, Verdict};
 
 use super::FrameHeader;
 use crate::durability::Durability;
@@ -43,6 +43,8 @@ pub(crate) struct ListedAnswer {
     pub(crate) verdict: Verdict,
     /// When the commands ran, in milliseconds since boot.
     pub(crate) held_ms: u64,
+    /// The stream whose replica had not acknowledged the answer when it was last pending. It is `None` if only the log was missing.
+    pub(crate) awaited: Option<StreamId>,
     length: usize,
 }
 
@@ -61,7 +63,14 @@ impl HeldAnswers {
         self.unflushed_position = self.unflushed_position.max(ticket.log_position());
         let length = bytes.len();
         let verdict = Poll::Pending;
-        self.answers.push(ListedAnswer { frame, ticket, verdict, held_ms: now_ms, length });
+        self.answers.push(ListedAnswer {
+            frame,
+            ticket,
+            verdict,
+            held_ms: now_ms,
+            awaited: None,
+            length,
+        });
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -82,7 +91,10 @@ impl HeldAnswers {
             let first = if has_changed { 0 } else { self.checked };
             for answer in &mut self.answers[first..] {
                 answer.verdict = progress.check(&answer.ticket);
-                decided += usize::from(answer.verdict.is_ready());
+                match answer.verdict {
+                    Poll::Ready(_) => decided += 1,
+                    Poll::Pending => answer.awaited = progress.awaited_stream(&answer.ticket),
+                }
             }
             decided < self.answers.len()
         });

@@ -20,13 +20,15 @@ use bytes::{Buf, BytesMut};
 use super::error::{LinkError, SendError};
 use super::expiry::SenderClock;
 use super::fragments::{FrameAssembler, FrameWriter};
+use super::handler::{LinkResponse, ResponseHandler};
 use super::in_flight::InFlightRequests;
 use super::queue_delay::QueueDelay;
 use super::reachability;
 use super::wire::forward::{Decoded, ForwardResponse, is_binary};
-use super::wire::{AnswerFrame, LIMITS, LinkPurpose};
+use super::wire::{AnswerFrame, DelayFrame, LIMITS, LinkPurpose};
 use crate::node::Node;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
+use crate::state::stats::{Cause, CauseKind, Delays};
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 use crate::util::parse::number;
@@ -44,41 +46,6 @@ const PROBE_AFTER_SHARE: u64 = 6;
 /// deadline can still arrive.
 const ANSWER_GRACE_MS: u64 = 250;
 
-/// Another node's answer to a request, or the reason why no answer will come.
-pub(crate) enum LinkResponse<'a> {
-    /// The results of a batch of forwarded commands, and the time of their arrival in milliseconds since boot.
-    Results { response: ForwardResponse<'a>, received_ms: u64 },
-    /// The answer, or one part of the answer, to a `CALL` request, a blocking command or a batch of pub/sub messages.
-    Answer(AnswerFrame<'a>),
-    /// The request did not run, because it was never sent completely. The text gives the reason, for the error reply to the client.
-    Unsent(&'a str),
-    /// The request may or may not have run. The connection broke after the request was sent, no answer came in time, or a replica or
-    /// the disk did not acknowledge the write.
-    ///
-    /// `may_fail_over` says whether the other node may be replaced by a replica. Only then is it worth waiting to retry the
-    /// request.
-    Unknown { reason: &'a str, may_fail_over: bool },
-}
-
-/// Receives the answers to requests that this node has sent to another node.
-pub(crate) trait ResponseHandler {
-    /// Handles an answer to the request that was sent with this `token`. Returns true if the request is finished, and false if more
-    /// answers will come.
-    fn answered(&self, token: usize, answer: LinkResponse<'_>) -> bool;
-
-    /// Tells the handler that a partial answer has restarted the timeout of a request. `now_ms` is the time since boot.
-    fn note_progress(&self, _token: usize, _now_ms: u64) {}
-
-    /// Tells the handler that one of its requests has been unanswered for [`SWEEP_INTERVAL`] or longer. The link repeats this call
-    /// until the answer comes. The handler must not use the link meanwhile.
-    fn note_overdue(&self) {}
-
-    /// Returns whether the handler no longer needs the answer. If so, the other node is told to stop working on the request.
-    fn has_left(&self) -> bool {
-        false
-    }
-}
-
 /// A request to another node whose final answer has not arrived yet.
 struct InFlightRequest {
     handler: Rc<dyn ResponseHandler>,
@@ -88,6 +55,10 @@ struct InFlightRequest {
     deadline: u64,
     /// Each partial answer moves the deadline to this many milliseconds after its arrival.
     timeout_ms: u64,
+    /// When the request was queued, in milliseconds since boot.
+    sent_ms: u64,
+    /// What the request has waited for at the other node, if that was most of its time.
+    cause: Option<Box<Cause>>,
 }
 
 /// A connection on which one worker thread sends requests to one other node.
@@ -103,6 +74,7 @@ pub(crate) struct PeerLink {
     timeout_ms: u64,
     /// Limits the bytes of unsent requests. At the limit, the connection rejects new requests.
     budget: Arc<BufferBudget>,
+    delays: Arc<Delays>,
     state: RefCell<LinkState>,
     /// Wakes the task that owns the socket when there is something to send.
     wake: Signal,
@@ -178,6 +150,7 @@ impl PeerLinks {
             to: member.node.clone(),
             timeout_ms: node.settings.initial.peer_timeout_ms,
             budget: Arc::clone(&node.memory.budget),
+            delays: Arc::clone(&node.stats.delays),
             state: RefCell::new(LinkState {
                 clock: SenderClock::new(0, clock::boot_millis()),
                 ..LinkState::default()
@@ -279,7 +252,9 @@ impl PeerLink {
         }
         let timeout_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
         let deadline = deadline + ANSWER_GRACE_MS;
-        let id = state.pending.add(InFlightRequest { handler, token, deadline, timeout_ms });
+        let request =
+            InFlightRequest { handler, token, deadline, timeout_ms, sent_ms: now_ms, cause: None };
+        let id = state.pending.add(request);
         state.stamp(now_ms);
         state.output.add(id, |out| encode(id, out));
         drop(state);
@@ -441,6 +416,13 @@ impl PeerLink {
                 let link_ms = number(args.get(1)?)?;
                 self.state.borrow_mut().clock = SenderClock::new(link_ms, clock::boot_millis());
             }
+            b"DELAY" => {
+                let DelayFrame { id, millis, cause } = DelayFrame::decode(args)?;
+                if let Some(request) = self.state.borrow_mut().pending.get_mut(id) {
+                    let waited_ms = clock::boot_millis().saturating_sub(request.sent_ms);
+                    request.cause = (millis >= waited_ms / 2).then(|| Box::new(cause));
+                }
+            }
             b"ALIVE" => {}
             b"ANSWER" => {
                 let part = AnswerFrame::decode(args)?;
@@ -453,7 +435,14 @@ impl PeerLink {
 
     fn answer(&self, id: u64, answer: LinkResponse<'_>) {
         let in_flight = match self.state.borrow_mut().pending.get_mut(id) {
-            Some(in_flight) => (Rc::clone(&in_flight.handler), in_flight.token),
+            Some(in_flight) => {
+                match answer {
+                    LinkResponse::Results { received_ms, .. }
+                        if !self.delays.is_long(in_flight.sent_ms, received_ms) => {}
+                    _ => self.note_delay(in_flight),
+                }
+                (Rc::clone(&in_flight.handler), in_flight.token)
+            }
             // The deadline had passed before this answer came.
             None => return,
         };
@@ -466,6 +455,18 @@ impl PeerLink {
             let now_ms = clock::boot_millis();
             waiting.deadline = now_ms + waiting.timeout_ms;
             in_flight.0.note_progress(in_flight.1, now_ms);
+        }
+    }
+
+    /// Notes the time that a request has waited as a delay, with the cause that the other node has named, or else with that node.
+    #[inline(never)]
+    fn note_delay(&self, request: &InFlightRequest) {
+        if !request.handler.is_long_poll() {
+            let (kind, node) = request
+                .cause
+                .as_ref()
+                .map_or((CauseKind::Node, &self.to.id), |it| (it.kind, &it.node));
+            self.delays.note(kind, Some(node.clone()), request.sent_ms);
         }
     }
 
@@ -513,6 +514,7 @@ impl PeerLink {
                 (state.pending.remove(id), state.output.cancel(id))
             };
             if let Some(in_flight) = in_flight {
+                self.note_delay(&in_flight);
                 let reason = format!("{} does not answer", self.to.id);
                 // The other node runs only complete frames, so a request whose frame was cancelled did not run.
                 let answer = if unsent {
@@ -571,6 +573,7 @@ impl PeerLink {
         for id in ids {
             let in_flight = self.state.borrow_mut().pending.remove(id);
             if let Some(in_flight) = in_flight {
+                self.note_delay(&in_flight);
                 let answer = match id >= unsent || output.cancel(id) {
                     true => LinkResponse::Unsent(reason),
                     false => LinkResponse::Unknown { reason, may_fail_over: true },

@@ -7,7 +7,8 @@ use annulet_net::clock;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
-use super::client::{LinkResponse, PeerLink, ResponseHandler};
+use super::client::PeerLink;
+use super::handler::{LinkResponse, ResponseHandler};
 use super::wire::forward::ForwardResult;
 use crate::state::stall::Stall;
 use crate::state::stats::Completion;
@@ -40,6 +41,7 @@ pub(crate) enum PeerResponse {
 struct ResponseCollector {
     parts: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
+    is_long_poll: bool,
 }
 
 /// A request that was sent to another node. Dropping this value tells that node to stop working on the request.
@@ -64,9 +66,27 @@ pub(crate) fn exchange(
     deadline: u64,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
+    send(link, deadline, false, encode)
+}
+
+/// Sends a request like [`exchange`], for a command such as BLPOP that is meant to wait at the other node.
+pub(crate) fn long_poll(
+    link: &PeerLink,
+    deadline: u64,
+    encode: impl FnOnce(u64, &mut BytesMut),
+) -> PendingResponse {
+    send(link, deadline, true, encode)
+}
+
+fn send(
+    link: &PeerLink,
+    deadline: u64,
+    is_long_poll: bool,
+    encode: impl FnOnce(u64, &mut BytesMut),
+) -> PendingResponse {
     let (sender, receiver) = oneshot::channel();
-    let exchange =
-        Rc::new(ResponseCollector { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
+    let done = RefCell::new(Some(sender));
+    let exchange = Rc::new(ResponseCollector { parts: RefCell::default(), done, is_long_poll });
     let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
     if let Err(error) = link.ask((handler, 0), clock::boot_millis(), deadline, encode) {
         exchange.answered(0, LinkResponse::Unsent(&error.to_string()));
@@ -75,6 +95,10 @@ pub(crate) fn exchange(
 }
 
 impl ResponseHandler for ResponseCollector {
+    fn is_long_poll(&self) -> bool {
+        self.is_long_poll
+    }
+
     fn has_left(&self) -> bool {
         self.done.borrow().as_ref().is_some_and(oneshot::Sender::is_closed)
     }

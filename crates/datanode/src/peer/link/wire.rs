@@ -12,6 +12,7 @@
 //! | `FWD` header, requests, ids | sender | forwards commands to the owner of their slots |
 //! | `RES` header, table, replies | receiver | states the outcome of each command; also declines or fails any other request |
 //! | `UNACKED id may-fail-over` | receiver | says that the commands may have run, but a replica or the disk has not acknowledged them |
+//! | `DELAY id ms cause node` | receiver | says why the next answer to a `FWD` is late |
 //! | `BLOCK id db resp since random waited budget-ms version request [ids [tracker]]` | sender | forwards a blocking command |
 //! | `MESSAGES id header records` | sender | carries pub/sub messages and subscription counts |
 //! | `CALL id name body` | sender | carries any other request, as a [serialized type](crate::peer::requests) |
@@ -32,6 +33,7 @@ use annulet_resp::{Args, Limits, OwnedArgs, Progress, RequestParser};
 use annulet_ring::{Incarnation, NodeId, NodeRef};
 use bytes::BytesMut;
 
+use crate::state::stats::{Cause, CauseKind};
 use crate::util::parse::number;
 
 /// The size limits of a message between nodes. They are higher than the limits for clients, because one message contains whole client
@@ -203,6 +205,31 @@ impl<'a> AnswerFrame<'a> {
             _ => return None,
         };
         Some(Self { id: number(args.at(1))?, is_last, body: args.at(3) })
+    }
+}
+
+/// A `DELAY` message, which says why the next answer to a batch of forwarded commands is late.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DelayFrame {
+    /// The id of the batch.
+    pub(crate) id: u64,
+    /// For how many milliseconds the batch has been at the receiving node.
+    pub(crate) millis: u64,
+    pub(crate) cause: Cause,
+}
+
+impl DelayFrame {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        let [id, millis] = [self.id, self.millis].map(|it| it.to_string());
+        let words = ["DELAY", &id, &millis, self.cause.kind.name(), self.cause.node.as_str()];
+        annulet_resp::write_request(out, words.map(str::as_bytes));
+    }
+
+    pub(crate) fn decode(args: Args<'_>) -> Option<Self> {
+        (args.len() == 5).then_some(())?;
+        let kind = CauseKind::named(args.at(3))?;
+        let cause = Cause { kind, node: NodeId::new(text(args.at(4))?).ok()? };
+        Some(Self { id: number(args.at(1))?, millis: number(args.at(2))?, cause })
     }
 }
 

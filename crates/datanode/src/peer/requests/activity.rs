@@ -9,6 +9,7 @@ use annulet_resp::{Args, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
 use crate::node::Node;
+use crate::state::stats::Cause;
 
 /// The activity report for the dashboard lists at most this many slow commands.
 const SLOW_COMMANDS_MAX: usize = 8;
@@ -26,6 +27,7 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
     }
     let (user_seconds, kernel_seconds) = process::cpu_seconds();
     let tally = node.stats.tally();
+    let slow_requests = stats.delays.totals().into_iter();
     let activity = Activity {
         commands: stats.commands(),
         client_commands: tally.commands,
@@ -33,12 +35,14 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
         misses: tally.misses,
         evictions: node.memory.evicted.load(Relaxed),
         cpu_ms: ((user_seconds + kernel_seconds) * 1000.0) as u64,
-        latencies: stats.calls.latencies(),
+        latencies: stats.calls.all_latencies().buckets().collect(),
+        slow_requests: slow_requests.map(|(cause, it)| (cause.to_string(), it.count)).collect(),
+        errors: stats.errors.counts().into_iter().collect(),
         largest_keys: stats.largest_keys.lock().clone(),
         hot_slots: stats.hot_slots.hottest(clock::monotonic_nanos()),
         slow_commands: stats
             .slow_log
-            .latest(SLOW_COMMANDS_MAX)
+            .latest_with_causes(SLOW_COMMANDS_MAX)
             .iter()
             .map(without_values)
             .collect(),
@@ -46,14 +50,17 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
     Reply::new(out, Version::Resp2).bulk(&activity.to_json());
 }
 
-fn without_values(entry: &SlowLogEntry) -> SlowCommand {
-    let request = OwnedArgs::from_iter(&entry.args);
+fn without_values((entry, cause): &(SlowLogEntry, Option<Cause>)) -> SlowCommand {
+    let has_waited =
+        entry.args.last().is_some_and(|it| cause.is_some() && it.starts_with(b"(waited"));
+    let request = OwnedArgs::from_iter(&entry.args[..entry.args.len() - usize::from(has_waited)]);
     let args = request.as_args();
     let spec = annulet_commands::resolve(args).ok();
     let key = spec.and_then(|spec| args.get(spec.keys.first(args)?));
     SlowCommand {
         at_seconds: entry.at_seconds,
         micros: entry.micros,
+        cause: cause.as_ref().map_or_else(|| "execution".to_owned(), Cause::to_string),
         name: spec.map_or_else(|| String::from_utf8_lossy(args.name()).into(), |it| it.name.into()),
         key: String::from_utf8_lossy(key.unwrap_or_default()).into(),
     }

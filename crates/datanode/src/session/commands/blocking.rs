@@ -19,7 +19,7 @@ use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
 use crate::exec::call::{RequestHead, outcome_unknown, slots_of};
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
-use crate::peer::{PeerResponse, exchange};
+use crate::peer::{PeerResponse, long_poll};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::failover::InDoubtRequest;
@@ -30,6 +30,7 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::session::routing::backpressure::wait_for_credit;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
+use crate::state::stats::CauseKind;
 use crate::util::notify::Cancellation;
 
 /// A blocking command such as BLPOP may name at most this many keys. Each key takes memory on the node that owns it. The client may be
@@ -132,10 +133,10 @@ async fn run(
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
         let turn = LongPoll { db, slot, since, has_waited: has_run, budget_ms };
         let cancellation = &blocking.cancellation;
-        match ask(shared, command, turn, args.clone(), cancellation, &mut retry).await? {
+        let outcome = ask(shared, command, turn, args.clone(), cancellation, &mut retry).await;
+        match exclude_blocked_time(shared, outcome, slot, now)? {
             WaitOutcome::Reply(done) => {
-                command.report.replace(done.report);
-                *out = done.reply;
+                (*command.report.borrow_mut(), *out) = (done.report, done.reply);
                 return Ok(());
             }
             WaitOutcome::NeedsCredit(bytes) => {
@@ -171,6 +172,27 @@ async fn run(
             }
         }
     }
+}
+
+/// Leaves the time for which a command has waited for an element out of its latency, and returns the `outcome` of the poll that has
+/// begun at `began_ms`. A poll without a reply counts as such a wait as a whole.
+fn exclude_blocked_time(
+    shared: &ConnectionState,
+    outcome: Result<WaitOutcome, Error>,
+    slot: Slot,
+    began_ms: u64,
+) -> Result<WaitOutcome, Error> {
+    let Ok(WaitOutcome::Reply(done)) = &outcome else {
+        shared.times.exclude_wait(u64::MAX);
+        return outcome;
+    };
+    let blocked_micros = u64::from(done.report.blocked_micros);
+    shared.times.exclude_wait(blocked_micros * 1000);
+    if shared.node.topology.is_remote(slot) {
+        let owner = shared.node.topology.view().owner(slot).map(|it| it.id.clone());
+        shared.node.stats.delays.note(CauseKind::Node, owner, began_ms + blocked_micros / 1000);
+    }
+    outcome
 }
 
 /// Waits until a declined command has its credit of `bytes`, or until it is cancelled.
@@ -303,7 +325,7 @@ async fn ask(
         .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
         .unwrap_or_default();
     shared.debug_assert_retries_have_ids([command.reply_index], &ids);
-    let answer = exchange(&route.owner, deadline, |id, out| {
+    let answer = long_poll(&route.owner, deadline, |id, out| {
         request_id = id;
         BlockRequest {
             id,

@@ -24,6 +24,7 @@ use crate::session::connection::Connection;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::pause::{StoredPause, extended};
+use crate::state::stats::CauseKind;
 
 /// During CLIENT PAUSE, a waiting connection checks the time at least this often, in milliseconds. The pause ends at a wall-clock
 /// time, and that clock may be adjusted meanwhile.
@@ -99,7 +100,9 @@ pub(crate) fn holds(
         // The client has given up, and does not expect its write to run later.
         connection.session.closing = true;
     } else if connection.shared.is_idle() {
-        barrier::wait_for(&connection.shared, async move |shared| sleep(shared, pause).await);
+        barrier::wait_for(&connection.shared, CauseKind::ClientPause, async move |shared| {
+            sleep(shared, pause).await
+        });
     }
     true
 }

@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::session::barrier;
 use crate::session::connection::Connection;
 use crate::session::connection::request::Request;
+use crate::state::stats::CauseKind;
 
 /// How often a waiting connection checks whether the NameNode is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,7 +47,7 @@ pub(crate) fn holds(connection: &Connection, node: &Node, request: &Request<'_>)
         return false;
     }
     if connection.shared.is_idle() {
-        barrier::wait_for(&connection.shared, async move |shared| {
+        barrier::wait_for(&connection.shared, CauseKind::Migration, async move |shared| {
             let mut changes = shared.node.slots.state_changes();
             while paused_database(&shared.node) == Some(paused) {
                 let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;

@@ -16,6 +16,7 @@ use crate::session::connection::Connection;
 use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
 use crate::state::stats::CallReport;
+use crate::state::stats::CauseKind;
 use crate::state::stats::monitored_calls::MonitoredCall;
 use crate::util::parse::number;
 
@@ -75,7 +76,7 @@ impl MonitorFeed {
         }
         if broker.is_full() {
             if is_idle {
-                barrier::wait_for(&connection.shared, async |shared| {
+                barrier::wait_for(&connection.shared, CauseKind::Subscribers, async |shared| {
                     shared.node.pubsub.broker.room().await
                 });
             }

@@ -18,7 +18,7 @@ use super::transaction_memory::MemoryCheck;
 use super::transaction_queue::{PARTS, QueuedCommand, TransactionQueue, queued};
 use super::watch::WatchRegistration;
 use super::{keyless, monitor, watch};
-use crate::exec::accounting::RequestArgs;
+use crate::exec::accounting;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::node::Node;
 use crate::session::barrier;
@@ -29,7 +29,7 @@ use crate::session::connection::state::{ConnectionState, encode};
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split, start};
-use crate::state::stats::{self, CallReport};
+use crate::state::stats::{self, CallReport, SlowCall};
 
 /// The queued commands of a transaction may take at most this many bytes, because they may have to be forwarded to another node in one
 /// message.
@@ -340,7 +340,11 @@ async fn finish(
                     timing: calls.stop_timer(spec, args, began),
                     ..CallReport::default()
                 };
-                shared.record(spec, RequestArgs::Parsed(args), &report, &bytes);
+                shared.record(spec, &report, &bytes);
+                if shared.node.stats.slow_log.wants(spec, report.timing) {
+                    let call = SlowCall::new(args, report.timing);
+                    accounting::log_nested(&shared.node, shared.client_id, call);
+                }
                 keyless_bytes += bytes.len();
                 shared.add_barrier_bytes(bytes.len());
                 reply.raw(&bytes);

@@ -32,6 +32,8 @@ pub(crate) struct BarrierState {
     pub(crate) is_writing: Cell<bool>,
     /// True while the barrier command uses keys and does not block, as SCAN does. A switch of a database's mode waits for it to end.
     pub(crate) uses_keys: Cell<bool>,
+    /// True if the client has asked the barrier command to wait, as with BLPOP or WAIT. That time does not count as latency.
+    pub(crate) waits_on_purpose: Cell<bool>,
     /// The memory in bytes that the barrier command uses (a command that runs as a task while later requests wait).
     pub(super) bytes: Cell<usize>,
     /// A function that a command's task has asked the connection's loop to run, because the task has no access to the `Connection`.

@@ -10,16 +10,18 @@ use std::task::{Context, Poll};
 
 use annulet_cluster::gate::Ticket;
 use annulet_commands::Spec;
+use annulet_net::clock;
 use bytes::{Buf, BytesMut};
 
 use super::replies::ReplyIndex;
 use super::state::{ConnectionState, encode};
 use crate::durability::TicketWait;
+use crate::exec::accounting::RequestArgs;
 use crate::gated::{Executed, Hold, ReplyState, failure_error};
 
 /// When no reply is held back for an acknowledgement any more, a connection keeps the buffers for such replies only if they take at
 /// most this many bytes.
-const KEPT_BYTES_MAX: usize = 4096;
+const KEPT_BYTES_MAX: usize = 8192;
 
 /// The replies of one connection that may not be sent yet, although their commands have run. They wait until the replicas or the disk
 /// have acknowledged the changes, or until CLIENT TRACKING invalidations have reached the other nodes.
@@ -29,6 +31,8 @@ pub(crate) struct HeldReplies {
     queue: VecDeque<HeldReply>,
     /// The bytes of all replies in `queue`, one after another.
     bytes: BytesMut,
+    /// An excerpt of the request of each reply in `queue`, for the slow log.
+    excerpts: BytesMut,
     /// The changes that the replicas and the disk must acknowledge for all replies in `queue` together. By waiting for all of them at
     /// once, the connection is woken only once for a whole pipeline.
     ticket: Ticket,
@@ -42,13 +46,29 @@ struct HeldReply {
     reply_index: ReplyIndex,
     /// The length of the reply in [`HeldReplies::bytes`].
     length: usize,
-    is_write: bool,
+    /// The length of the request's excerpt in [`HeldReplies::excerpts`].
+    excerpt_length: usize,
+    spec: &'static Spec,
+    execution_nanos: Option<u64>,
+    ran_ms: u64,
     hold: Hold,
+}
+
+/// The request whose reply is to be held.
+#[derive(Clone, Copy)]
+pub(crate) struct HeldRequest<'a> {
+    pub(crate) spec: &'static Spec,
+    pub(crate) args: RequestArgs<'a>,
+    pub(crate) execution_nanos: Option<u64>,
+    /// When the command ran, in milliseconds since boot.
+    pub(crate) ran_ms: u64,
 }
 
 impl HeldReplies {
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes.capacity() + self.queue.capacity() * size_of::<HeldReply>()
+        self.bytes.capacity()
+            + self.excerpts.capacity()
+            + self.queue.capacity() * size_of::<HeldReply>()
     }
 }
 
@@ -72,18 +92,29 @@ impl ConnectionState {
     /// Holds back the reply for `reply_index` until the acknowledgements that `hold` names have arrived from replicas, the disk or
     /// other nodes.
     #[inline(never)]
-    pub(crate) fn hold(&self, reply_index: ReplyIndex, spec: &Spec, hold: &Hold, reply: &[u8]) {
+    pub(crate) fn hold(
+        &self,
+        reply_index: ReplyIndex,
+        request: HeldRequest<'_>,
+        hold: &Hold,
+        reply: &[u8],
+    ) {
         debug_assert!(
             reply_index >= self.replies.borrow().first_missing(),
             "a reply is held after its place in the queue of replies has been passed"
         );
         let mut held = self.held.borrow_mut();
         let held = held.get_or_insert_default();
-        let is_write = spec.is_write();
+        let HeldRequest { spec, args, execution_nanos, ran_ms } = request;
+        let excerpt_start = held.excerpts.len();
+        args.write_excerpt(&mut held.excerpts);
         held.queue.push_back(HeldReply {
             reply_index,
             length: reply.len(),
-            is_write,
+            excerpt_length: held.excerpts.len() - excerpt_start,
+            spec,
+            execution_nanos,
+            ran_ms,
             hold: hold.clone(),
         });
         held.bytes.extend_from_slice(reply);
@@ -101,6 +132,7 @@ impl ConnectionState {
         let Some(held) = slot.as_mut() else { return };
         let has_all_passed = self.node.durability.gate.check(&held.ticket) == Poll::Ready(Ok(()));
         held.arrival = None;
+        let now_ms = clock::boot_millis();
         while let Some(first) = held.queue.front_mut() {
             let outcome = if has_all_passed {
                 Poll::Ready(Ok(()))
@@ -123,12 +155,21 @@ impl ConnectionState {
                     self.note_published(number);
                 }
                 Poll::Ready(Err(failure)) => {
-                    let error = failure_error(&self.node.network, failure, first.is_write);
+                    let error = failure_error(&self.node.network, failure, first.spec.is_write());
                     self.node.stats.errors.add(&error.code(), 1);
                     replies.fill(first.reply_index, &encode(&error));
                 }
             }
+            if self.node.stats.delays.is_long(first.ran_ms, now_ms) {
+                let awaited = held.wait.awaited();
+                self.node.durability.note_wait(&first.hold.ticket, awaited, first.ran_ms);
+            }
+            if self.times.may_be_slow(now_ms) {
+                let args = RequestArgs::Excerpt(&held.excerpts[..first.excerpt_length]);
+                self.report_late_reply(first.reply_index, first.spec, args, first.execution_nanos);
+            }
             held.bytes.advance(first.length);
+            held.excerpts.advance(first.excerpt_length);
             held.queue.pop_front();
         }
         if self.held_count.replace(held.queue.len()) != held.queue.len() {
@@ -137,7 +178,9 @@ impl ConnectionState {
             replies.set_held_bytes(held.bytes.len());
         }
         if held.queue.is_empty()
-            && (held.memory_bytes() > KEPT_BYTES_MAX || !held.bytes.try_reclaim(1))
+            && (held.memory_bytes() > KEPT_BYTES_MAX
+                || !held.bytes.try_reclaim(1)
+                || !held.excerpts.try_reclaim(1))
         {
             *slot = None;
         }

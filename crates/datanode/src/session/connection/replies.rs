@@ -110,6 +110,12 @@ impl ReplyQueue {
         ReplyIndex(self.left)
     }
 
+    /// Returns the index that the next reply will get, or `None` if all replies are ready.
+    #[inline]
+    pub(crate) fn end_if_waiting(&self) -> Option<ReplyIndex> {
+        (!self.segments.is_empty()).then(|| ReplyIndex(self.left + self.segments.len() as u64))
+    }
+
     /// Returns the index of the last reply that is not ready, or `None` if all replies are ready.
     pub(crate) fn last_missing(&self) -> Option<ReplyIndex> {
         let index = self.segments.iter().rposition(|it| !matches!(it, Segment::Ready { .. }))?;

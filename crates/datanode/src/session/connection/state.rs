@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use annulet_cluster::view::View;
 use annulet_commands::{Mode, Spec};
+use annulet_net::clock;
 use annulet_resp::Error;
 use annulet_ring::Slot;
 use annulet_store::Db;
@@ -18,7 +19,8 @@ use super::features::{
     BarrierState, BlockingState, ClosingState, Cork, OutputState, RoutingState, WatchedKeys,
 };
 use super::frame::Route;
-use super::held_replies::HeldReplies;
+use super::held_replies::{HeldReplies, HeldRequest};
+use super::latency::RequestTimes;
 use super::order::{CommandOrder, PendingCommand};
 use super::replies::{ReplyIndex, ReplyQueue};
 use super::unconfirmed_writes::WriteTrackers;
@@ -72,6 +74,7 @@ pub(crate) struct ConnectionState {
     order: RefCell<Option<Box<CommandOrder<Rc<PeerLink>>>>>,
     /// The forwarded commands whose responses were lost, so that they may or may not have run.
     pub(crate) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
+    pub(crate) times: RequestTimes,
     pub(super) credit: ConnectionCredit,
     pub(crate) routing: RoutingState,
     pub(crate) output: OutputState,
@@ -112,6 +115,7 @@ impl ConnectionState {
             held_count: Cell::new(0),
             order: RefCell::default(),
             in_doubt: RefCell::default(),
+            times: RequestTimes::default(),
             credit: ConnectionCredit::default(),
             output: OutputState::default(),
             barrier: BarrierState::default(),
@@ -240,6 +244,7 @@ impl ConnectionState {
     /// Records that the connection has ended, and wakes the tasks that wait for that.
     pub(crate) fn abandon(&self) {
         self.cancel_wait();
+        self.finish_all_runs();
         self.closing.is_abandoned.set(true);
         // Other connections may queue behind this one.
         self.release_reservation();
@@ -286,7 +291,10 @@ impl ConnectionState {
 
     /// Returns the memory that the connection's unfinished commands and queued replies take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.running_bytes() + self.replies.borrow().memory_bytes() + self.held_bytes()
+        self.running_bytes()
+            + self.replies.borrow().memory_bytes()
+            + self.held_bytes()
+            + self.times.memory_bytes()
     }
 
     /// Returns the memory of the replies that wait for replicas or the disk, in bytes.
@@ -364,16 +372,27 @@ impl ConnectionState {
         self.output.unsent_bytes.get() + ready <= limit
     }
 
-    /// Records a request of this connection in the statistics. It is called once per request, when the reply is final.
-    #[inline]
-    pub(crate) fn record(
+    /// Counts a request of this connection in the statistics. It is called once per request, when the reply is final.
+    #[inline(always)]
+    pub(crate) fn record(&self, spec: &Spec, report: &CallReport, reply: &[u8]) {
+        accounting::record(&self.node, self.client_id, spec, report, reply);
+    }
+
+    /// Counts a queued command whose reply has become ready, and reports it if it was slow.
+    pub(crate) fn record_queued(
         &self,
-        spec: &Spec,
-        args: RequestArgs<'_>,
+        command: &PendingCommand,
         report: &CallReport,
         reply: &[u8],
     ) {
-        accounting::record(&self.node, self.client_id, spec, args, report, reply);
+        let PendingCommand { reply_index, head, request, .. } = command;
+        self.record(head.spec, report, reply);
+        self.report_late_reply(
+            *reply_index,
+            head.spec,
+            RequestArgs::Encoded(request),
+            report.execution_nanos(),
+        );
     }
 
     /// Records a queued command that has just run on this node in the statistics, and stores its reply. If replicas, the disk or other
@@ -392,15 +411,21 @@ impl ConnectionState {
                 self.answer(command, report, reply)
             }
             ReplyState::Held(report, hold) => {
-                self.record(spec, RequestArgs::Encoded(&command.request), report, reply);
-                self.hold(command.reply_index, spec, hold, reply);
+                self.record(spec, report, reply);
+                let request = HeldRequest {
+                    spec,
+                    args: RequestArgs::Encoded(&command.request),
+                    execution_nanos: report.execution_nanos(),
+                    ran_ms: clock::boot_millis(),
+                };
+                self.hold(command.reply_index, request, hold, reply);
             }
         }
     }
 
     /// Records a queued command in the statistics, and stores its reply. The reply is dropped if the connection has ended.
     pub(crate) fn answer(&self, command: &PendingCommand, report: &CallReport, reply: &[u8]) {
-        self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
+        self.record_queued(command, report, reply);
         self.replies
             .borrow_mut()
             .fill(command.reply_index, if self.closing.is_abandoned.get() { &[] } else { reply });
@@ -504,7 +529,7 @@ impl ConnectionState {
 
     /// Ends a queued command with an error, and records the command in the statistics. If an earlier attempt was forwarded and may
     /// have run, the client gets `-INDETERMINATE` (outcome unknown) instead of `error`.
-    pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
+    pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, request: &[u8], error: &Error) {
         // No error may say that a command did not run if an earlier attempt may have.
         let unknown = self
             .take_in_doubt(reply_index)
@@ -512,7 +537,8 @@ impl ConnectionState {
         let error = unknown.as_ref().unwrap_or(error);
         let report = CallReport { is_rejected: is_rejection(error), ..CallReport::default() };
         let reply = encode(error);
-        self.record(spec, RequestArgs::Encoded(&[]), &report, &reply);
+        self.record(spec, &report, &reply);
+        self.report_late_reply(reply_index, spec, RequestArgs::Encoded(request), None);
         self.replies.borrow_mut().fill(reply_index, &reply);
     }
 }

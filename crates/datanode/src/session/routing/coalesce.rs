@@ -376,7 +376,7 @@ impl CoalescedFrame {
                     connection.routing.coalesces_from.update(|it| it.max(behind));
                 }
                 let result = if is_full { ForwardResult::Again } else { *result };
-                connection.settle(&mut order, *id, index, result);
+                connection.settle(&mut order, *id, index, result, received_ms);
                 matches!(result, ForwardResult::Deferred)
             });
             drop(order);

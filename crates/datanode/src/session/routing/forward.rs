@@ -164,8 +164,12 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
             return AttemptOutcome::Settled;
         }
+        // An unreachable owner was noted when the command failed to reach it. The slot may have another owner by now.
+        if let Some(reason) = last.filter(|it| !matches!(it, WaitReason::Unreachable(_))) {
+            reason.note_delay(node, node.topology.view().owner(slot), command.arrival_ms);
+        }
         let fail = |error: &Error| {
-            shared.fail(command.reply_index, command.head.spec, error);
+            shared.fail(command.reply_index, command.head.spec, &command.request, error);
             AttemptOutcome::Settled
         };
         if let Some(outcome) = apply_backpressure(shared, slot, command, last).transpose() {
@@ -179,6 +183,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
         if let Some(reason) = shared.pending_failover_reason(slot) {
             let wait_reason = WaitReason::Unreachable(reason);
+            wait_reason.note_delay(node, node.topology.view().owner(slot), command.arrival_ms);
             if !is_late(*progress_ms) {
                 return AttemptOutcome::Stalled(wait_reason);
             }

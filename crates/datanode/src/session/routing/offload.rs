@@ -5,7 +5,6 @@ use std::rc::Rc;
 use annulet_net::clock;
 use bytes::BytesMut;
 
-use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{NotRun, OwnedCall};
 use crate::peer::scripts;
 use crate::peer::wire::parse_request;
@@ -60,7 +59,7 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
         () = shared.abandoned(), if !spec.is_write() => return Ok(()),
         done = work => done?,
     };
-    shared.record(spec, RequestArgs::Encoded(&command.request), &done.report, &done.reply);
+    shared.record_queued(command, &done.report, &done.reply);
     let reply = if shared.is_abandoned() { BytesMut::new() } else { done.reply };
     shared.replies.borrow_mut().fill_owned(command.reply_index, reply);
     Ok(())

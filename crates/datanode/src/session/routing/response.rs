@@ -14,7 +14,7 @@ use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::stats::CallReport;
+use crate::state::stats::{CallReport, CauseKind};
 
 /// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.
 pub(super) fn change(node: &Node) -> u64 {
@@ -87,7 +87,7 @@ impl ConnectionState {
             {
                 index += 1;
             }
-            self.settle(&mut order, id, index, result);
+            self.settle(&mut order, id, index, result, received_ms);
             index += 1;
         }
         let bytes = self.replies.borrow().ready_bytes() - bytes_before;
@@ -102,20 +102,24 @@ impl ConnectionState {
         id: FrameId,
         index: usize,
         result: ForwardResult<'_>,
+        received_ms: u64,
     ) {
         let Some(sent) = order.unsettled(id, index) else { return };
         let settled = match result {
             ForwardResult::Reply { reply, report } => {
-                let request = order
-                    .frame(id)
-                    .filter(|_| !report.is_empty())
-                    .map_or(&[][..], |frame| frame.request(index));
-                self.record(
-                    sent.spec,
-                    RequestArgs::Encoded(request),
-                    &CallReport::decode(report).unwrap_or_default(),
-                    reply,
-                );
+                let report = CallReport::decode(report).unwrap_or_default();
+                self.record(sent.spec, &report, reply);
+                if self.times.may_be_slow(received_ms)
+                    && let Some(frame) = order.frame(id)
+                {
+                    let args = RequestArgs::Encoded(frame.request(index));
+                    self.report_late_reply(
+                        sent.reply_index,
+                        sent.spec,
+                        args,
+                        report.execution_nanos(),
+                    );
+                }
                 if sent.is_measured
                     && let Some(frame) = order.frame(id)
                 {
@@ -182,12 +186,21 @@ impl ConnectionState {
     fn send_back(&self, id: FrameId, reason: &str) {
         self.tried_at(change(&self.node));
         let mut order = self.order();
+        self.note_unreachable(&order, id);
         for (index, _) in order.all_unsettled(id) {
             order.settle(
                 id,
                 index,
                 FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned())),
             );
+        }
+    }
+
+    /// Notes that the commands of a frame have waited for a node that cannot be reached.
+    fn note_unreachable(&self, order: &CommandOrder<Rc<PeerLink>>, id: FrameId) {
+        if let Some(frame) = order.frame(id) {
+            let owner = frame.owner.peer().id.clone();
+            self.node.stats.delays.note(CauseKind::Node, Some(owner), frame.since_ms);
         }
     }
 
@@ -221,6 +234,7 @@ impl ConnectionState {
                     self.fail(
                         command.reply_index,
                         command.spec,
+                        order.frame(id).map_or(&[], |frame| frame.request(index)),
                         &outcome_unknown(&self.node.network, command.spec, reason),
                     );
                     FrameOutcome::Answered

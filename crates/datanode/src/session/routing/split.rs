@@ -79,7 +79,7 @@ async fn run(
 ) {
     let checked = check_outages(shared, command, progress_ms, clock::boot_millis());
     if let Err(error) = checked.and(shared.check_client()) {
-        return shared.fail(command.reply_index, command.head.spec, &error);
+        return shared.fail(command.reply_index, command.head.spec, &command.request, &error);
     }
     let split = SplitRequest { head: command.head, args };
     let report = RefCell::default();

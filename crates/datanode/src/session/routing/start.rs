@@ -2,8 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Flags, Mode, Run, Spec};
-use annulet_net::clock;
+use annulet_commands::{Flags, Mode, Run, Spec, TABLE, number};
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -11,12 +10,13 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::{forward, near_cache};
-use crate::exec::accounting::{RequestArgs, record};
+use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::session::connection::Connection;
+use crate::session::connection::held_replies::HeldRequest;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
@@ -24,6 +24,7 @@ use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
 use crate::state::clients::reply_credit::{LARGE_REPLY_BYTES, UNLIMITED_CREDIT};
 use crate::state::slots::fence::NOT_FORWARDED;
+use crate::state::stats::CallReport;
 
 /// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
 /// can serve the command's slots now, and the connection has no unfinished command on those slots.
@@ -61,15 +62,14 @@ pub(crate) fn run_or_queue(
             match &run::execute(node, &call, slots, &mut reply) {
                 Err(not_run) => *not_run,
                 Ok(executed) => {
-                    let client_id = connection.session.id;
-                    let args = RequestArgs::Parsed(args);
-                    match connection.shared.reply_state(executed) {
+                    let shared = &connection.shared;
+                    match shared.reply_state(executed) {
                         ReplyState::Ready(report) => {
-                            record(node, client_id, spec, args, report, reply.since(start));
+                            shared.record_at_once(node, spec, args, report, reply.since(start));
                         }
                         ReplyState::Held(report, hold) => {
-                            record(node, client_id, spec, args, report, reply.since(start));
-                            hold_output(connection, spec, hold, start);
+                            shared.record(spec, report, reply.since(start));
+                            hold_output(connection, &call, report, hold, start);
                         }
                     }
                     return;
@@ -118,36 +118,56 @@ fn run_behind_replies(
     slots: &[Slot],
 ) -> Result<(), NotRun> {
     let call = &Call { reply_credit: first_credit(&connection.shared, call.spec, slots), ..*call };
-    let mut held: Option<(Hold, SmallVec<[u8; 64]>)> = None;
+    let mut held: Option<(HeldRequest<'_>, Hold, SmallVec<[u8; 64]>)> = None;
     let result = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
         let executed = run::execute_buffered(node, call, slots, out, connection.session.version)?;
-        let args = RequestArgs::Parsed(call.args);
         match connection.shared.reply_state(&executed) {
             ReplyState::Ready(report) => {
-                connection.shared.record(call.spec, args, report, &out[start..]);
+                connection.shared.record_at_once(node, call.spec, call.args, report, &out[start..]);
             }
             ReplyState::Held(report, hold) => {
-                connection.shared.record(call.spec, args, report, &out[start..]);
-                held = Some((hold.clone(), SmallVec::from_slice(&out[start..])));
+                connection.shared.record(call.spec, report, &out[start..]);
+                let request = held_request(&connection.shared, call, report);
+                held = Some((request, hold.clone(), SmallVec::from_slice(&out[start..])));
                 out.truncate(start);
             }
         }
         Ok(())
     });
-    if let Some((hold, reply)) = &held {
+    if let Some((request, hold, reply)) = &held {
         let reply_index = connection.shared.reserve_reply();
-        connection.shared.hold(reply_index, call.spec, hold, reply);
+        connection.shared.hold(reply_index, *request, hold, reply);
     }
     result
+}
+
+/// Describes a request of the current batch whose reply is held.
+fn held_request<'a>(
+    shared: &ConnectionState,
+    call: &Call<'a>,
+    report: &CallReport,
+) -> HeldRequest<'a> {
+    HeldRequest {
+        spec: TABLE[number(call.spec)],
+        args: RequestArgs::Parsed(call.args),
+        execution_nanos: report.execution_nanos(),
+        ran_ms: shared.times.batch_nanos.get() / 1_000_000,
+    }
 }
 
 /// Takes the reply that begins at offset `start` back out of the socket's output buffer. The reply is held back until the
 /// acknowledgements that `hold` names have arrived from replicas, the disk or other nodes.
 #[inline(never)]
-fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usize) {
+fn hold_output(
+    connection: &mut Connection,
+    call: &Call<'_>,
+    report: &CallReport,
+    hold: &Hold,
+    start: usize,
+) {
     // A write has checked the size of its reply before it changed anything.
-    let bytes_max = if spec.is_write() {
+    let bytes_max = if call.spec.is_write() {
         usize::MAX
     } else {
         connection.shared.node.memory.read_reply_bytes_max()
@@ -157,7 +177,8 @@ fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usi
         connection.socket.reply(connection.session.version).error(&reply_too_large());
     }
     let reply_index = connection.shared.reserve_reply();
-    connection.shared.hold(reply_index, spec, hold, &connection.socket.output[start..]);
+    let request = held_request(&connection.shared, call, report);
+    connection.shared.hold(reply_index, request, hold, &connection.socket.output[start..]);
     connection.socket.truncate_output(start);
 }
 
@@ -215,13 +236,13 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
 }
 
 /// Returns the arrival time of a command that is queued now, in milliseconds since this machine booted. The first call for a batch of
-/// pipelined requests reads the clock, the topology and the free memory, and the whole batch uses them.
+/// pipelined requests reads the topology and the free memory, and the whole batch uses them.
 #[inline]
 fn begin_batch(shared: &ConnectionState) -> u64 {
     let routing = &shared.routing;
     if routing.arrival_ms.get() == 0 {
         // The simulator's clock begins at 0.
-        routing.arrival_ms.set(clock::boot_millis().max(1));
+        routing.arrival_ms.set((shared.times.batch_nanos.get() / 1_000_000).max(1));
         routing.worker.routes.borrow_mut().refresh(&shared.node);
         shared.update_credit_window();
     }
@@ -236,6 +257,8 @@ pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
         forward::start(shared);
     }
     shared.routing.arrival_ms.set(0);
+    // The loop sends the ready replies next.
+    shared.finish_runs();
 }
 
 /// Resumes the commands that were paused because the client had too many unread replies. The connection's loop calls this after each

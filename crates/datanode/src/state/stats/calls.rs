@@ -1,10 +1,9 @@
-//! Statistics of each command on this node: number of calls, duration, refusals and failures.
+//! Statistics of each command on this node: number of calls, execution time, latency, refusals and failures.
 //!
-//! Reading the clock twice takes as long as a short command. So the first calls of a command are all measured, and
-//! after that one in [`INTERVAL_MEAN`] on average, whose duration counts for the ones before it.
+//! Reading the clock twice takes as long as a short command. So the execution of the first calls of a command is always timed, and
+//! after that one in [`INTERVAL_MEAN`] on average, whose time counts for the ones before it. Latencies are not sampled.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -22,6 +21,8 @@ const MEASURED_FIRST: u64 = 16;
 const INTERVAL_MEAN: u64 = 64;
 /// A call with more arguments is always timed.
 const SAMPLED_ARGUMENTS_MAX: usize = 32;
+/// Each command has up to this many histograms, so that few workers write to the same one.
+const HISTOGRAMS_MAX: usize = 8;
 
 thread_local! {
     /// The index of this thread's worker.
@@ -76,13 +77,13 @@ struct CommandTotals {
     failed: AtomicU64,
     /// Total duration of all calls in nanoseconds, extrapolated from the measured ones.
     nanos: AtomicU64,
-    /// Durations in nanoseconds.
-    latencies: OnceLock<Histogram>,
+    /// The latencies of the requests in nanoseconds.
+    latencies: [OnceLock<Box<Histogram>>; HISTOGRAMS_MAX],
 }
 
 /// Statistics of one command.
 #[derive(Debug)]
-pub(crate) struct CommandStats<'a> {
+pub(crate) struct CommandStats {
     pub(crate) name: &'static str,
     pub(crate) calls: u64,
     pub(crate) micros: u64,
@@ -90,8 +91,6 @@ pub(crate) struct CommandStats<'a> {
     pub(crate) rejected: u64,
     /// Calls that ended in an error.
     pub(crate) failed: u64,
-    /// Durations in nanoseconds; `None` when no call was measured.
-    pub(crate) latencies: Option<&'a Histogram>,
 }
 
 impl CommandCounters {
@@ -171,11 +170,14 @@ impl CommandCounters {
         }
         if timing.weight > 0 {
             super::add(&command.nanos, timing.nanos);
-            command
-                .latencies
-                .get_or_init(Histogram::default)
-                .record_many(timing.mean_nanos(), timing.weight);
         }
+    }
+
+    /// Counts requests whose clients have each waited for `nanos`.
+    #[inline]
+    pub(crate) fn add_latency(&self, number: usize, nanos: u64, requests: u64) {
+        let histogram = &self.commands[number].latencies[worker() % HISTOGRAMS_MAX];
+        histogram.get_or_init(Box::default).record_many(nanos, requests);
     }
 
     /// Sets whether every call is measured, as the slow log and the latency monitor need it.
@@ -184,8 +186,13 @@ impl CommandCounters {
         self.measure_next();
     }
 
+    /// Returns whether every call is timed.
+    pub(crate) fn measures_all(&self) -> bool {
+        self.measures_all.load(Relaxed)
+    }
+
     /// Returns the commands that were called or refused since the last reset.
-    pub(crate) fn figures(&self) -> Vec<CommandStats<'_>> {
+    pub(crate) fn figures(&self) -> Vec<CommandStats> {
         let baseline = self.baseline.lock().unwrap_or_else(PoisonError::into_inner);
         let counts = self.counts().zip(baseline.iter());
         let commands = self.commands.iter().zip(TABLE).zip(counts);
@@ -195,18 +202,26 @@ impl CommandCounters {
             micros: command.nanos.load(Relaxed) / 1000,
             rejected: command.rejected.load(Relaxed),
             failed: command.failed.load(Relaxed),
-            latencies: command.latencies.get().filter(|latencies| latencies.count() > 0),
         });
         figures.filter(|it| it.calls + it.rejected + it.failed > 0).collect()
     }
 
-    /// Returns one histogram for all commands: the number of calls in each bucket, by its upper bound in nanoseconds. Takes no lock.
-    pub(crate) fn latencies(&self) -> BTreeMap<u64, u64> {
-        let mut merged = BTreeMap::new();
-        let histograms = self.commands.iter().filter_map(|it| it.latencies.get());
-        for (nanos, calls) in histograms.flat_map(Histogram::buckets) {
-            *merged.entry(nanos).or_default() += calls;
-        }
+    /// Returns the name of each command that clients have sent since the last reset, with its latencies in nanoseconds. Takes no lock.
+    pub(crate) fn latencies(&self) -> impl Iterator<Item = (&'static str, Histogram)> {
+        self.commands.iter().zip(TABLE).filter_map(|(command, spec)| {
+            let mut merged: Option<Histogram> = None;
+            for part in command.latencies.iter().filter_map(OnceLock::get) {
+                merged.get_or_insert_default().merge(part);
+            }
+            Some((spec.name, merged.filter(|it| it.count() > 0)?))
+        })
+    }
+
+    /// Returns the latencies of all commands together, in nanoseconds. Takes no lock.
+    pub(crate) fn all_latencies(&self) -> Histogram {
+        let mut merged = Histogram::default();
+        let parts = self.commands.iter().flat_map(|it| &it.latencies).filter_map(OnceLock::get);
+        parts.for_each(|part| merged.merge(part));
         merged
     }
 
@@ -216,7 +231,7 @@ impl CommandCounters {
         *baseline = self.counts().collect();
         for CommandTotals { rejected, failed, nanos, latencies } in &self.commands {
             [rejected, failed, nanos].iter().for_each(|counter| counter.store(0, Relaxed));
-            latencies.get().inspect(|latencies| latencies.clear());
+            latencies.iter().filter_map(OnceLock::get).for_each(|it| it.clear());
         }
         self.measure_next();
     }
@@ -274,18 +289,20 @@ mod tests {
 
     /// Counts `times` calls of a command; returns how many were measured.
     fn call(calls: &CommandCounters, times: u64) -> u64 {
-        let is_measured = |_: &u64| {
+        weights(calls, times).len() as u64
+    }
+
+    /// Counts `times` calls of a command, and returns the weight of each measured one.
+    fn weights(calls: &CommandCounters, times: u64) -> Vec<u64> {
+        let weight = |_| {
             let spec = annulet_commands::find(b"get").unwrap();
             let args = annulet_resp::OwnedArgs::default();
             let began = calls.start_timer(spec, args.as_args());
-            calls.add(&CallCount::new(
-                spec,
-                Some(calls.stop_timer(spec, args.as_args(), began)),
-                b"",
-            ));
-            began > 0
+            let timing = calls.stop_timer(spec, args.as_args(), began);
+            calls.add(&CallCount::new(spec, Some(timing), b""));
+            (began > 0).then_some(timing.weight)
         };
-        (0..times).filter(is_measured).count() as u64
+        (0..times).filter_map(weight).collect()
     }
 
     #[test]
@@ -293,12 +310,12 @@ mod tests {
         set_worker(1);
         let calls = CommandCounters::new(2);
         assert_eq!(call(&calls, MEASURED_FIRST), MEASURED_FIRST);
-        let measured = call(&calls, 100_000);
-        assert!((1_000..3_100).contains(&measured), "{measured}");
+        let weights = weights(&calls, 100_000);
+        assert!((1_000..3_100).contains(&weights.len()), "{}", weights.len());
         let figures = calls.figures();
         let [command] = &figures[..] else { panic!("one command was called") };
         assert_eq!((command.name, command.calls), ("get", 100_000 + MEASURED_FIRST));
-        let counted = command.latencies.expect("some").count();
+        let counted = MEASURED_FIRST + weights.iter().sum::<u64>();
         assert!(command.calls - counted < 2 * INTERVAL_MEAN, "{counted} of {}", command.calls);
     }
 

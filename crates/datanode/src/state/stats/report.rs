@@ -59,6 +59,8 @@ pub(crate) struct CallReport {
     pub(crate) is_rejected: bool,
     /// The command's hits and misses. The owner counts them once, and the client's node once for each duplicate of a coalesced read.
     pub(crate) lookups: Lookups,
+    /// For how many microseconds a command such as BLPOP has waited for an element.
+    pub(crate) blocked_micros: u32,
     /// The commands that a script or a transaction has called.
     pub(crate) nested: ColdBox<NestedCalls>,
 }
@@ -256,6 +258,11 @@ impl CallReport {
         self.timing.weight == 0 && !self.is_rejected && self.nested.is_none()
     }
 
+    /// Returns for how many nanoseconds the command has run, or 0 if that was not measured. Returns `None` if it was rejected.
+    pub(crate) fn execution_nanos(&self) -> Option<u64> {
+        (!self.is_rejected).then(|| self.timing.mean_nanos())
+    }
+
     /// Adds the report of another part of the same request.
     pub(crate) fn merge(&mut self, mut part: Self) {
         let weights = [self.timing.weight, part.timing.weight];
@@ -291,6 +298,7 @@ impl CallReport {
         put_numbers(out, &[self.timing.nanos, self.timing.weight, self.is_rejected.into()]);
         out.put_u16_le(self.lookups.hits);
         out.put_u16_le(self.lookups.misses);
+        out.put_u32_le(self.blocked_micros);
         for it in self.nested.iter().flat_map(|nested| &nested.counts) {
             put_word(out, it.number.map_or("-", |number| TABLE[number].name).as_bytes());
             put_word(out, it.error_code.as_bytes());
@@ -348,6 +356,7 @@ impl CallReport {
             Self { timing: timing(bytes)?, is_rejected: integer(bytes)? > 0, ..Self::default() };
         report.lookups.hits = bytes.try_get_u16_le().ok()?;
         report.lookups.misses = bytes.try_get_u16_le().ok()?;
+        report.blocked_micros = bytes.try_get_u32_le().ok()?;
         while let Some(name) = word(bytes) {
             let nested = report.nested.get_or_insert_default();
             if name.is_empty() {

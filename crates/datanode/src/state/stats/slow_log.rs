@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use annulet_commands::{Flags, SlowLogEntry, Spec, command_name, find};
 use annulet_resp::Args;
+use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
 
-use super::Timing;
+use super::{Cause, Timing};
 
 /// Number of words of a request that are kept, and bytes of each.
 const WORDS_MAX: usize = 32;
@@ -25,6 +26,8 @@ pub(crate) struct SlowLog {
     pub(crate) micros_min: AtomicU64,
     /// The largest number of entries.
     pub(crate) len_max: AtomicUsize,
+    /// When the latest request was logged that was slow only because it waited, in milliseconds since boot.
+    wait_logged_ms: AtomicU64,
     entries: Mutex<SlowLogEntries>,
 }
 
@@ -32,8 +35,8 @@ pub(crate) struct SlowLog {
 struct SlowLogEntries {
     /// The number of entries added so far, which is the id of the next one.
     issued: u64,
-    /// Entries, latest first.
-    latest: VecDeque<SlowLogEntry>,
+    /// Entries, latest first, each with its cause if that is known.
+    latest: VecDeque<(SlowLogEntry, Option<Cause>)>,
 }
 
 impl Default for SlowLog {
@@ -41,6 +44,7 @@ impl Default for SlowLog {
         Self {
             micros_min: AtomicU64::new(10_000),
             len_max: AtomicUsize::new(128),
+            wait_logged_ms: AtomicU64::new(0),
             entries: Mutex::default(),
         }
     }
@@ -55,7 +59,27 @@ pub(crate) struct SlowCall {
 
 impl SlowCall {
     pub(crate) fn new(args: Args<'_>, timing: Timing) -> Self {
-        Self { micros: timing.mean_nanos() / 1000, args: shortened(args) }
+        let mut excerpt = Vec::new();
+        write_excerpt(args, &mut excerpt);
+        Self::from_excerpt(&excerpt, timing.mean_nanos() / 1000)
+    }
+
+    /// Describes the request of an [excerpt](write_excerpt), and notes what is left out, as Redis does.
+    pub(crate) fn from_excerpt(mut excerpt: &[u8], micros: u64) -> Self {
+        let count = excerpt.try_get_u32_le().unwrap_or(0) as usize;
+        let mut args = Vec::new();
+        while let Ok(length) = excerpt.try_get_u32_le().map(|it| it as usize)
+            && let Some(word) = excerpt.split_off(..length.min(WORD_BYTES_MAX))
+        {
+            args.push(match length - word.len() {
+                0 => word.to_vec(),
+                more => [word, format!("... ({more} more bytes)").as_bytes()].concat(),
+            });
+        }
+        if args.len() < count {
+            args.push(format!("... ({} more arguments)", count - args.len()).into_bytes());
+        }
+        Self { micros, args }
     }
 }
 
@@ -63,25 +87,54 @@ impl SlowLog {
     /// Returns whether a call with this time is logged.
     pub(crate) fn wants(&self, spec: &Spec, timing: Timing) -> bool {
         timing.weight > 0
-            && timing.mean_nanos() / 1000 >= self.micros_min.load(Relaxed)
+            && self.is_slow(timing.mean_nanos() / 1000)
             && !spec.flags.contains(Flags::SKIP_SLOW_LOG)
     }
 
-    /// Adds a command that has just ended. `client` is the address and the name of its connection.
-    pub(crate) fn add(&self, call: SlowCall, now_seconds: u64, client: (String, Vec<u8>)) {
-        let SlowCall { micros, args } = call;
+    /// Returns whether a time reaches `slowlog-log-slower-than`.
+    pub(crate) fn is_slow(&self, micros: u64) -> bool {
+        micros >= self.micros_min.load(Relaxed)
+    }
+
+    /// Returns whether a request that was slow only because it waited may be logged now. One is logged per millisecond. Otherwise the
+    /// end of one stall would fill the log, and logging would slow down a node that is overloaded already.
+    pub(crate) fn admits_wait(&self, now_ms: u64) -> bool {
+        self.wait_logged_ms.swap(now_ms, Relaxed) != now_ms
+    }
+
+    /// Adds a command that has just ended. `client` is the address and the name of its connection. If the command `has_waited` for most of
+    /// its time, a last word names the `cause`.
+    pub(crate) fn add(
+        &self,
+        call: SlowCall,
+        now_seconds: u64,
+        client: (String, Vec<u8>),
+        cause: Option<Cause>,
+        has_waited: bool,
+    ) {
+        let SlowCall { micros, mut args } = call;
+        let waited_for = cause.as_ref().filter(|_| has_waited);
+        args.extend(waited_for.map(|cause| format!("(waited for {cause})").into_bytes()));
         let (client, mut client_name) = client;
         client_name.truncate(WORD_BYTES_MAX);
         let mut entries = self.entries.lock();
         let id = entries.issued;
         entries.issued += 1;
         let entry = SlowLogEntry { id, at_seconds: now_seconds, micros, args, client, client_name };
-        entries.latest.push_front(entry);
+        entries.latest.push_front((entry, cause));
         entries.latest.truncate(self.len_max.load(Relaxed));
     }
 
     /// Returns the latest entries, latest first.
     pub(crate) fn latest(&self, count_max: usize) -> Vec<SlowLogEntry> {
+        self.latest_with_causes(count_max).into_iter().map(|(entry, _)| entry).collect()
+    }
+
+    /// Returns the latest entries, latest first, each with its cause if that is known.
+    pub(crate) fn latest_with_causes(
+        &self,
+        count_max: usize,
+    ) -> Vec<(SlowLogEntry, Option<Cause>)> {
         self.entries.lock().latest.iter().take(count_max).cloned().collect()
     }
 
@@ -94,27 +147,21 @@ impl SlowLog {
     }
 }
 
-/// Copies the beginning of a request, and notes what is left out, as Redis does.
-fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
+/// Appends as much of a request as the slow log shows, without passwords. That is the number of its words, and the length and the
+/// beginning of each of the first words.
+pub(crate) fn write_excerpt(args: Args<'_>, out: &mut impl BufMut) {
     let kept = if args.len() > WORDS_MAX { WORDS_MAX - 1 } else { args.len() };
-    let word = |word: &[u8]| match word.len() {
-        ..=WORD_BYTES_MAX => word.to_vec(),
-        len => {
-            let more = format!("... ({} more bytes)", len - WORD_BYTES_MAX);
-            [&word[..WORD_BYTES_MAX], more.as_bytes()].concat()
-        }
-    };
     let may_be_password = password_predicate(args);
-    let shown = |index| match index {
-        0 => word(command_name(args)),
-        _ if may_be_password(index) => b"(redacted)".to_vec(),
-        _ => word(args.at(index)),
-    };
-    let mut words: Vec<Vec<u8>> = (0..kept).map(shown).collect();
-    if kept < args.len() {
-        words.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+    out.put_u32_le(args.len() as u32);
+    for index in 0..kept {
+        let word = match index {
+            0 => command_name(args),
+            _ if may_be_password(index) => b"(redacted)",
+            _ => args.at(index),
+        };
+        out.put_u32_le(word.len() as u32);
+        out.put_slice(&word[..word.len().min(WORD_BYTES_MAX)]);
     }
-    words
 }
 
 /// Returns a function that tells whether the argument at an index, which is not 0, may be a password.
@@ -149,6 +196,8 @@ mod tests {
             SlowCall::new(args.as_args(), Timing::default()),
             5,
             ("10.0.0.1:5".to_owned(), Vec::new()),
+            None,
+            false,
         );
     }
 
@@ -184,7 +233,8 @@ mod tests {
             ("NOSUCH requirepass a", "NOSUCH requirepass a"),
         ] {
             let args = OwnedArgs::from_iter(request.split(' '));
-            assert_eq!(shortened(args.as_args()).join(&b' '), expected.as_bytes());
+            let call = SlowCall::new(args.as_args(), Timing::default());
+            assert_eq!(call.args.join(&b' '), expected.as_bytes());
         }
     }
 

@@ -32,7 +32,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
         true => text.push_str(
             "No latency spikes. They are looked for when latency-monitor-threshold is set to a number of milliseconds.\n",
         ),
-        false => text.push_str("SLOWLOG GET shows the commands that took long.\n"),
+        false => text.push_str("SLOWLOG GET shows the slow commands, and what they have waited for.\n"),
     }
     reply.verbatim("txt", &text);
     Ok(())

@@ -1,0 +1,110 @@
+//! Reports slow requests with their causes: in the slow log, in the latency monitor and in the counters of INFO.
+//!
+//! The latency of a request is the time from reading it until its reply is ready. [`Delays`](crate::state::stats::Delays) explains how its
+//! cause is found.
+
+use annulet_commands::{Flags, Spec, TABLE, number};
+use annulet_net::clock;
+use annulet_resp::OwnedArgs;
+use annulet_ring::NodeId;
+
+use super::accounting::RequestArgs;
+use crate::node::Node;
+use crate::state::stall::Stall;
+use crate::state::stats::{Cause, CauseKind, EXPLAINED_MS_MIN, SlowCall, write_excerpt};
+
+/// A request whose reply has just become ready, and which may have been slow.
+#[derive(Clone, Copy)]
+pub(crate) struct FinishedRequest<'a> {
+    pub(crate) client_id: u64,
+    pub(crate) spec: &'a Spec,
+    pub(crate) args: RequestArgs<'a>,
+    /// When the request was read, in nanoseconds since boot.
+    pub(crate) read_nanos: u64,
+    /// How long the command itself has run, or 0 if that was not measured. It is `None` if the command was rejected.
+    pub(crate) execution_nanos: Option<u64>,
+    /// The number of requests that were answered together with this one, including itself.
+    pub(crate) count: u64,
+}
+
+/// Reports a request if it was slow. Must be called on the worker of its client, right after its last wait.
+#[cold]
+pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
+    let FinishedRequest { spec, read_nanos, .. } = request;
+    let execution_nanos = request.execution_nanos.unwrap_or(0);
+    let stats = &node.stats;
+    let now_nanos = clock::boot_nanos();
+    let nanos = now_nanos.saturating_sub(read_nanos).max(execution_nanos);
+    let micros = nanos / 1000;
+    if micros < stats.slow_micros_min() {
+        return;
+    }
+    let now_ms = now_nanos / 1_000_000;
+    let has_waited = micros >= EXPLAINED_MS_MIN * 1000 && 2 * execution_nanos < nanos;
+    let cause = (micros >= EXPLAINED_MS_MIN * 1000).then(|| {
+        let me = node.topology.me().id;
+        // If nothing explains a wait, this node was busy with other requests.
+        let Cause { kind, node } = stats
+            .delays
+            .explain(&me, read_nanos / 1_000_000..now_ms)
+            .unwrap_or(Cause { kind: CauseKind::Node, node: me });
+        Cause { kind: if has_waited { kind } else { CauseKind::Execution }, node }
+    });
+    let waited_for = cause.as_ref().filter(|_| has_waited);
+
+    let now_seconds = clock::unix_millis() / 1000;
+    if stats.spikes.is_spike(micros) {
+        let event = if spec.is_short() { "fast-command" } else { "command" };
+        for event in std::iter::once(event).chain(waited_for.map(|it| it.kind.event())) {
+            stats.spikes.add(event, micros, now_seconds);
+        }
+    }
+    if !stats.slow_log.is_slow(micros) {
+        return;
+    }
+    if let Some(cause) = &cause {
+        stats.delays.count(cause, request.count, micros, now_ms);
+    }
+    // The commands within EXEC are logged instead of it, but they do not show its wait.
+    let is_logged = match waited_for {
+        None => request.execution_nanos.is_some() && !spec.flags.contains(Flags::SKIP_SLOW_LOG),
+        Some(_) => {
+            stats.slow_log.is_slow(execution_nanos / 1000) || stats.slow_log.admits_wait(now_ms)
+        }
+    };
+    if is_logged {
+        let mut excerpt = Vec::new();
+        if spec.flags.contains(Flags::SKIP_SLOW_LOG) {
+            // The arguments are internal, or secret.
+            let name = OwnedArgs::from_iter([TABLE[number(spec)].name.to_ascii_uppercase()]);
+            write_excerpt(name.as_args(), &mut excerpt);
+        } else {
+            request.args.write_excerpt(&mut excerpt);
+        }
+        let client = node.clients.address_and_name(request.client_id).unwrap_or_default();
+        let call = SlowCall::from_excerpt(&excerpt, micros);
+        stats.slow_log.add(call, now_seconds, client, cause, has_waited);
+    }
+}
+
+/// Notes that a command has waited for a stall since `since_ms`. `owner` is the node that has stalled it, or `None` for this node.
+pub(crate) fn note_stall(node: &Node, stall: Stall, owner: Option<NodeId>, since_ms: u64) {
+    let kind = match stall {
+        Stall::Migration | Stall::Paused | Stall::ModeSwitch => CauseKind::Migration,
+        Stall::Promotion | Stall::TooFewReplicas => CauseKind::Failover,
+        Stall::Busy => CauseKind::Execution,
+        Stall::LogBacklog | Stall::DiskFault => CauseKind::Disk,
+        Stall::Spill => CauseKind::Memory,
+        Stall::Subscribers => CauseKind::Subscribers,
+        Stall::LeaseRecall => CauseKind::NearCache,
+        // Only the owner knows the name of the replica.
+        Stall::ReplicaBacklog | Stall::ReplicaUnresponsive if owner.is_some() => CauseKind::Node,
+        Stall::ReplicaBacklog | Stall::ReplicaUnresponsive => {
+            if let Some(replica) = node.durability.replication.latest_stalling_replica() {
+                node.stats.delays.note(CauseKind::Replica, Some(replica), since_ms);
+            }
+            return;
+        }
+    };
+    node.stats.delays.note(kind, owner, since_ms);
+}

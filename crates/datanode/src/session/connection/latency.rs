@@ -1,0 +1,250 @@
+//! Measures the latency of a connection's requests: the time from reading a request until its reply and all earlier replies are ready.
+//!
+//! Every request is counted, but the clock is read only a few times for each batch. So consecutive requests of one batch with the same
+//! command form a *run*, and all get the latency of the last one.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+
+use annulet_commands::{Spec, number};
+use annulet_net::clock;
+use annulet_resp::Args;
+
+use super::replies::ReplyIndex;
+use super::state::ConnectionState;
+use crate::exec::accounting::{self, RequestArgs};
+use crate::exec::latency::{FinishedRequest, report_if_slow};
+use crate::node::Node;
+use crate::state::stats::CallReport;
+
+/// At most this many runs of a connection wait for a reply. Further runs count as finished at once.
+const WAITING_RUNS_MAX: usize = 2048;
+/// A connection whose replies are all ready keeps the memory for this many runs.
+const KEPT_RUNS_MAX: usize = 16;
+
+/// Consecutive requests with the same command.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestRun {
+    /// The command's [`number`].
+    command: u32,
+    count: u32,
+    /// The run is finished when all replies before this index are ready. It is `None` if they were ready at once.
+    end: Option<ReplyIndex>,
+}
+
+/// The runs of a batch whose replies were ready at its end.
+#[derive(Default)]
+pub(crate) struct FinishedRuns {
+    /// Their latency, or 0 if there are none.
+    pub(crate) nanos: u64,
+    /// The number of their requests.
+    pub(crate) count: u64,
+}
+
+/// The times of a connection's unfinished requests, in nanoseconds since boot.
+#[derive(Debug, Default)]
+pub(crate) struct RequestTimes {
+    /// When the current batch began.
+    pub(crate) batch_nanos: Cell<u64>,
+    /// When the requests of the current batch were read.
+    read_nanos: Cell<u64>,
+    /// The number of bytes at the start of the input that had arrived at `read_nanos`. Later bytes have no time yet.
+    timed_bytes: Cell<usize>,
+    /// When the latest batch began in which a request was reported by itself.
+    reported_batch_nanos: Cell<u64>,
+    /// The runs that wait for a reply, the oldest first, each with the time at which it was read.
+    waiting: RefCell<VecDeque<(RequestRun, u64)>>,
+    /// From this millisecond on, the oldest waiting request may be slow.
+    slow_at_ms: Cell<u64>,
+}
+
+impl RequestTimes {
+    /// Begins a batch. Requests that an earlier batch has left in the input keep their time, unless the client makes them wait
+    /// because it `has_unread_replies`. `input_bytes` is the length of the input.
+    #[inline]
+    pub(crate) fn begin_batch(&self, input_bytes: usize, has_unread_replies: bool) {
+        self.batch_nanos.set(clock::boot_nanos());
+        if self.timed_bytes.get() == 0 || has_unread_replies {
+            self.read_nanos.set(self.batch_nanos.get());
+            self.timed_bytes.set(input_bytes);
+        }
+    }
+
+    /// Records that a batch has removed `bytes` from the input.
+    #[inline]
+    pub(crate) fn consume(&self, bytes: usize) {
+        self.timed_bytes.set(self.timed_bytes.get().saturating_sub(bytes));
+    }
+
+    /// Leaves up to `nanos` of an intended wait out of the latency of the running barrier command, such as BLPOP.
+    pub(crate) fn exclude_wait(&self, nanos: u64) {
+        if let Some((_, read_nanos)) = self.waiting.borrow_mut().back_mut() {
+            *read_nanos = read_nanos.saturating_add(nanos).min(clock::boot_nanos());
+        }
+        // The requests behind it are meant to wait too.
+        self.timed_bytes.set(0);
+    }
+
+    /// Returns whether a reply that becomes ready at `now_ms` may be slow. This is only a quick filter.
+    #[inline]
+    pub(crate) fn may_be_slow(&self, now_ms: u64) -> bool {
+        now_ms >= self.slow_at_ms.get()
+    }
+
+    /// Returns when the request was read whose reply is missing at `index`.
+    pub(crate) fn read_nanos_of(&self, index: ReplyIndex) -> Option<u64> {
+        let waiting = self.waiting.borrow();
+        let position = waiting.partition_point(|(run, _)| run.end <= Some(index));
+        waiting.get(position).map(|(_, read_nanos)| *read_nanos)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.waiting.borrow().capacity() * size_of::<(RequestRun, u64)>()
+    }
+}
+
+impl ConnectionState {
+    /// Returns the run of the latest `count` requests, which have all been dispatched. Unknown commands form no run.
+    #[inline(always)]
+    pub(crate) fn end_run(&self, spec: Option<&Spec>, count: usize) -> Option<RequestRun> {
+        let command = number(spec.filter(|_| count > 0)?) as u32;
+        Some(RequestRun {
+            command,
+            count: count as u32,
+            end: self.replies.borrow().end_if_waiting(),
+        })
+    }
+
+    /// Counts a run of the batch that has just ended if its replies are ready, and otherwise keeps it until they are.
+    #[inline(always)]
+    pub(crate) fn finish_or_keep(&self, run: RequestRun, finished: &mut FinishedRuns) {
+        let read_nanos = self.times.read_nanos.get();
+        if run.end.is_some() && self.times.waiting.borrow().len() < WAITING_RUNS_MAX {
+            return self.keep_run(run, read_nanos);
+        }
+        if finished.count == 0 {
+            finished.nanos = clock::boot_nanos().saturating_sub(read_nanos);
+        }
+        finished.count += u64::from(run.count);
+        self.node.stats.calls.add_latency(run.command as usize, finished.nanos, run.count.into());
+    }
+
+    /// Reports `count` requests of the current batch as slow, under the name of the batch's first request. Does nothing if the batch's
+    /// requests are reported one by one.
+    #[cold]
+    pub(crate) fn report_batch(&self, spec: &Spec, args: Args<'_>, count: u64) {
+        let RequestTimes { batch_nanos, reported_batch_nanos, read_nanos, .. } = &self.times;
+        if reported_batch_nanos != batch_nanos && !self.node.stats.calls.measures_all() {
+            let request = FinishedRequest {
+                client_id: self.client_id,
+                spec,
+                args: RequestArgs::Parsed(args),
+                read_nanos: read_nanos.get(),
+                execution_nanos: None,
+                count,
+            };
+            report_if_slow(&self.node, request);
+        }
+    }
+
+    #[inline(never)]
+    fn keep_run(&self, run: RequestRun, read_nanos: u64) {
+        let mut waiting = self.times.waiting.borrow_mut();
+        if waiting.is_empty() {
+            self.set_oldest(read_nanos);
+        }
+        waiting.push_back((run, read_nanos));
+    }
+
+    fn set_oldest(&self, read_nanos: u64) {
+        let slow_at_micros = (read_nanos / 1000).saturating_add(self.node.stats.slow_micros_min());
+        self.times.slow_at_ms.set(slow_at_micros / 1000);
+    }
+
+    /// Counts the runs whose replies have become ready.
+    #[inline]
+    pub(crate) fn finish_runs(&self) {
+        if !self.times.waiting.borrow().is_empty() {
+            self.finish_runs_before(self.replies.borrow().first_missing());
+        }
+    }
+
+    /// Counts the requests that are unanswered when the connection ends. Otherwise a client that gives up would hide the longest waits.
+    pub(crate) fn finish_all_runs(&self) {
+        let end = self.replies.borrow().end_if_waiting();
+        if let Some(end) = end.filter(|_| !self.barrier.waits_on_purpose.get()) {
+            self.finish_runs_before(end);
+        }
+    }
+
+    #[inline(never)]
+    fn finish_runs_before(&self, first_missing: ReplyIndex) {
+        let mut waiting = self.times.waiting.borrow_mut();
+        let mut now_nanos = None;
+        while let Some((run, read_nanos)) =
+            waiting.pop_front_if(|(run, _)| run.end <= Some(first_missing))
+        {
+            let nanos = now_nanos.get_or_insert_with(clock::boot_nanos).saturating_sub(read_nanos);
+            self.node.stats.calls.add_latency(run.command as usize, nanos, run.count.into());
+        }
+        match waiting.front() {
+            Some((_, read_nanos)) => self.set_oldest(*read_nanos),
+            None => waiting.shrink_to(KEPT_RUNS_MAX),
+        }
+    }
+
+    /// Counts a request of the current batch that is answered at once, and reports it if its command has run for long.
+    #[inline(always)]
+    pub(crate) fn record_at_once(
+        &self,
+        node: &Node,
+        spec: &Spec,
+        args: Args<'_>,
+        report: &CallReport,
+        reply: &[u8],
+    ) {
+        if !accounting::record_plain(node, spec, report, reply) {
+            self.record_and_report(spec, args, report, reply);
+        }
+    }
+
+    #[inline(never)]
+    fn record_and_report(&self, spec: &Spec, args: Args<'_>, report: &CallReport, reply: &[u8]) {
+        self.record(spec, report, reply);
+        let stats = &self.node.stats;
+        // If every call is timed, a fast request that has waited is reported by itself too.
+        let is_due =
+            |nanos: &u64| nanos / 1000 >= stats.slow_micros_min() || stats.calls.measures_all();
+        if let Some(nanos) = report.execution_nanos().filter(is_due) {
+            self.times.reported_batch_nanos.set(self.times.batch_nanos.get());
+            self.report(spec, RequestArgs::Parsed(args), self.times.read_nanos.get(), Some(nanos));
+        }
+    }
+
+    /// Reports a request if it was slow. Its reply has just become ready, and belongs at `index`.
+    #[inline(never)]
+    pub(crate) fn report_late_reply(
+        &self,
+        index: ReplyIndex,
+        spec: &Spec,
+        args: RequestArgs<'_>,
+        execution_nanos: Option<u64>,
+    ) {
+        if let Some(read_nanos) = self.times.read_nanos_of(index) {
+            self.report(spec, args, read_nanos, execution_nanos);
+        }
+    }
+
+    fn report(
+        &self,
+        spec: &Spec,
+        args: RequestArgs<'_>,
+        read_nanos: u64,
+        execution_nanos: Option<u64>,
+    ) {
+        let client_id = self.client_id;
+        let request =
+            FinishedRequest { client_id, spec, args, read_nanos, execution_nanos, count: 1 };
+        report_if_slow(&self.node, request);
+    }
+}
