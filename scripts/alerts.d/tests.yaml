@@ -406,6 +406,40 @@ tests:
           - exp_labels: {severity: critical, job: annulet, instance: a, err: OOM}
             exp_annotations: {summary: "Clients of a get OOM errors.", runbook: "docs/runbook.md#annuletoutofmemory"}
 
+  - name: "AnnuletErrorReplies: a failover, then steady errors, beside the errors of a client"
+    interval: 1m
+    input_series:
+      - {series: 'redis_errors_total{job="annulet",instance="a",err="TRYAGAIN"}', values: 0 50x19 60+10x20}
+      - {series: 'redis_errors_total{job="annulet",instance="a",err="WRONGTYPE"}', values: 0+10x40}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: AnnuletErrorReplies, exp_alerts: []}
+      - {eval_time: 15m, alertname: AnnuletErrorReplies, exp_alerts: []}
+      - eval_time: 35m
+        alertname: AnnuletErrorReplies
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet, instance: a, err: TRYAGAIN}
+            exp_annotations: {summary: "Clients of a keep getting TRYAGAIN errors.", runbook: "docs/runbook.md#annuleterrorreplies"}
+
+  - name: "AnnuletHighLatency: one stall, then steady delays, beside a node that is nearly idle"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_request_duration_seconds_bucket{job="annulet",instance="a",le="0.067108864"}', values: 0+1000x40}
+      - {series: 'annulet_request_duration_seconds_bucket{job="annulet",instance="a",le="0.536870912"}', values: 0 1500+1000x18 20600+1100x20}
+      - {series: 'annulet_request_duration_seconds_bucket{job="annulet",instance="a",le="+Inf"}', values: 0 1500+1000x18 20600+1100x20}
+      - {series: 'annulet_request_duration_seconds_count{job="annulet",instance="a"}', values: 0 1500+1000x18 20600+1100x20}
+      - {series: 'annulet_request_duration_seconds_bucket{job="annulet",instance="b",le="0.067108864"}', values: 0x40}
+      - {series: 'annulet_request_duration_seconds_bucket{job="annulet",instance="b",le="0.536870912"}', values: 0+1x40}
+      - {series: 'annulet_request_duration_seconds_bucket{job="annulet",instance="b",le="+Inf"}', values: 0+1x40}
+      - {series: 'annulet_request_duration_seconds_count{job="annulet",instance="b"}', values: 0+1x40}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: AnnuletHighLatency, exp_alerts: []}
+      - {eval_time: 15m, alertname: AnnuletHighLatency, exp_alerts: []}
+      - eval_time: 35m
+        alertname: AnnuletHighLatency
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet, instance: a}
+            exp_annotations: {summary: "More than 1% of the requests to a take longer than 100 ms.", runbook: "docs/runbook.md#annulethighlatency"}
+
   - name: "AnnuletSpillExhausted: a short fault, then a lasting one"
     interval: 1m
     input_series:

@@ -179,6 +179,26 @@ groups:
           summary: "Clients of {{ $labels.instance }} get OOM errors."
           runbook: docs/runbook.md#annuletoutofmemory
 
+      # These errors come from the cluster. Errors such as WRONGTYPE, NOSCRIPT and MOVED come from what clients send.
+      - alert: AnnuletErrorReplies
+        expr: rate(redis_errors_total{job="annulet",err=~"BUSY|CLUSTERDOWN|INDETERMINATE|MISCONF|NOREPLICAS|TRYAGAIN"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} keep getting {{ $labels.err }} errors."
+          runbook: docs/runbook.md#annuleterrorreplies
+
+      # A node with less than one request per second has too few for a percentile.
+      - alert: AnnuletHighLatency
+        expr: |
+          histogram_quantile(0.99, rate(annulet_request_duration_seconds_bucket{job="annulet"}[5m])) > 0.1
+          and rate(annulet_request_duration_seconds_count{job="annulet"}[5m]) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of the requests to {{ $labels.instance }} take longer than 100 ms."
+          runbook: docs/runbook.md#annulethighlatency
+
       - alert: AnnuletSpillExhausted
         expr: annulet_spill_exhausted{job="annulet"} == 1
         for: 15m
