@@ -1,8 +1,10 @@
 // Polls the NameNode and fills the panels.
 
+import { showAnalysis } from "./analysis.js";
 import { focusCharts, hitRatio, showCharts } from "./charts.js";
 import {
-  ago, badge, byName, bytes, colour, count, cpu, duration, element, exact, keysOf, nodeLabel, note, percent, plural, show, table, timeOfDay, titled,
+  ago, badge, byName, bytes, colour, count, cpu, duration, element, exact, keyName, keysOf, meter, nodeLabel, note, percent, plural, show, table,
+  timeOfDay, titled,
 } from "./format.js";
 import { showRing } from "./ring.js";
 
@@ -18,11 +20,11 @@ const TONES = { join: "good", recovery: "good", active: "good", failover: "warn"
 
 let overview = null;
 let samples = [];
+let events = [];
 /** The ids of the node under the pointer, and of the one that was clicked. */
 let hovered, pinned;
 
 const label = (word) => badge(TONES[word] ?? "info", word);
-const keyName = (key) => titled(key, element("code", "", key));
 const isSilent = (node) => !node.connected || node.heartbeat_age_ms > SILENCE_MS;
 
 function stateOf(node) {
@@ -78,9 +80,7 @@ function showHeader({ status: { replication, reasons, cluster_id, warnings = [],
 
 function memory({ memory_bytes: used, memory_bytes_max: limit }) {
   if (!limit) return bytes(used);
-  const level = element("i");
-  level.style.width = `${Math.min(100, Math.ceil((100 * used) / limit))}%`;
-  return [bytes(used), element("small", "", ` of ${bytes(limit)}`), element("span", "meter", level)];
+  return [bytes(used), element("small", "", ` of ${bytes(limit)}`), meter([used / limit])];
 }
 
 function compression({ compression: stats }) {
@@ -121,6 +121,14 @@ function showNodes() {
   focusCharts(focus);
 }
 
+/** Describes the sharded databases, which are "all", "none" or numbers with commas. */
+function describeSharded(databases) {
+  if (databases === "all") return "all databases are sharded";
+  if (databases === "none") return "no database is sharded";
+  const numbers = databases.split(",");
+  return numbers.length === 1 ? `database ${databases} is sharded` : `databases ${new Intl.ListFormat("en").format(numbers)} are sharded`;
+}
+
 function showDatabases({ status, nodes }) {
   const used = status.databases.filter((it) => it.keys || it.is_uncounted);
   const unusedOf = (id) => status.databases.filter((it) => it.node === id && !used.includes(it)).map((it) => it.db).join(", ");
@@ -132,7 +140,7 @@ function showDatabases({ status, nodes }) {
     ["Memory", "number", (it) => bytes(it.is_uncounted ? null : it.bytes)],
   ];
   const unusedColumns = [["Node", "", ([id]) => nodeLabel(id)], ["Unsharded, empty", "number fill", ([, list]) => list]];
-  show("sharded", `sharded: ${status.sharded_databases.replaceAll(",", ", ")}`);
+  show("sharded", describeSharded(status.sharded_databases));
   show("notes", ...(status.notes ?? []).map((text) => element("p", "", text)));
   show("databases", used.length ? table(used, usedColumns) : "", unused.length ? table(unused, unusedColumns) : "");
 }
@@ -164,7 +172,7 @@ function showLargestKeys({ largest_keys, scan_age_ms }) {
   ]));
 }
 
-function showActivity({ events, hot_slots, slow_commands }) {
+function showActivity({ hot_slots, slow_commands }) {
   const time = (ms) => {
     const date = new Date(ms);
     const isRecent = Date.now() - ms < 12 * 60 * 60 * 1000;
@@ -179,10 +187,11 @@ function showActivity({ events, hot_slots, slow_commands }) {
     ["Requests/s", "number", ([, it]) => count(it.commands_per_second)],
   ]));
   show("slow-commands", !slow_commands.length ? note("The slow logs are empty.") : table(slow_commands, [
-    ["Time", "", ([, it]) => time(it.at_seconds * 1000)],
     ["Command", "fill", ([, it]) => keyName(`${it.name.toUpperCase().replace("|", " ")} ${it.key}`)],
-    ["Received by", "owner", ([id]) => nodeLabel(id)],
-    ["Took", "number", ([, it]) => duration(it.micros * 1000)],
+    ["Client waited", "number", ([, it]) => duration(it.micros * 1000)],
+    ["Cause", "cause", ([, it]) => it.cause],
+    ["Received by", "receiver", ([id]) => nodeLabel(id)],
+    ["Time", "number", ([, it]) => time(it.at_seconds * 1000)],
   ]));
 }
 
@@ -197,11 +206,11 @@ async function load(path) {
 async function refresh() {
   const [cluster, added] = await Promise.all([load("api/cluster"), load(`api/history/${samples.at(-1)?.at_ms ?? 0}`)]);
   if (cluster.overview) {
-    overview = cluster.overview;
+    ({ overview, events } = cluster);
     overview.nodes.sort((a, b) => byName(a.id, b.id)).forEach((node) => colour(node.id));
     if (added.length) {
       samples = [...samples, ...added].filter((it) => it.at_ms > added.at(-1).at_ms - HISTORY_MS);
-      showCharts(samples);
+      showCharts(samples, events);
     }
     showHeader(overview);
     showNodes();
@@ -209,6 +218,7 @@ async function refresh() {
     showTraffic(overview);
     showActivity(cluster);
     showLargestKeys(cluster);
+    showAnalysis(cluster.analysis);
   }
   return cluster.error && `The leading NameNode does not answer (${cluster.error}).`;
 }
@@ -232,6 +242,17 @@ async function poll() {
   setTimeout(poll, POLL_MS);
 }
 
+/** Shows the tab that the URL's fragment names, or else the first tab. */
+function showTab() {
+  const links = [...document.querySelectorAll("nav a")];
+  const current = links.find((it) => it.hash === location.hash) ?? links[0];
+  for (const link of links) link.ariaCurrent = link === current ? "page" : null;
+  for (const tab of document.querySelectorAll("[data-tab]")) tab.hidden = tab.dataset.tab !== current.hash;
+  if (!samples.length) return;
+  showCharts(samples, events);
+  showNodes();
+}
+
 const nodeAt = (event) => event.target.closest?.("[data-node]")?.dataset.node;
 addEventListener("pointermove", (event) => {
   if (hovered === nodeAt(event)) return;
@@ -239,7 +260,11 @@ addEventListener("pointermove", (event) => {
   showNodes();
 });
 addEventListener("pointerdown", (event) => {
+  // A node stays selected when the tab changes.
+  if (event.target.closest?.("nav")) return;
   pinned = pinned === nodeAt(event) ? undefined : nodeAt(event);
   if (overview) showNodes();
 });
+addEventListener("hashchange", showTab);
+showTab();
 poll();

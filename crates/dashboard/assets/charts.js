@@ -1,14 +1,23 @@
-// The charts, with one line for each node.
+// The charts over time. Most have one line for each node; slow requests and errors are stacked bars.
 
-import { byName, bytes, colour, count, cpu, duration, element, nodeLabel, percent, sum, table, timeOfDay } from "./format.js";
+import {
+  byName, bytes, colour, count, cpu, duration, element, note, percent, plural, shortId, show, styled, sum, swatch, table, timeOfDay, titled,
+} from "./format.js";
+import { AXIS, POWERS_OF_TWO, createPlot } from "./plot.js";
 
-const HEIGHT = 112;
 const SPAN_SECONDS_MIN = 60;
+/** The usual time between two samples. */
+const SAMPLE_MS = 2000;
 const TOOLTIP_ROWS_MAX = 8;
 /** With more nodes, lines are thin. */
 const FEW_NODES = 8;
-const AXIS = { stroke: "#7c8698", font: "11px Inter, system-ui, sans-serif", ticks: { show: false }, grid: { stroke: "#8892a426", width: 1 } };
-const POWERS_OF_TWO = Array.from({ length: 50 }, (_, power) => 2 ** power);
+/** The colours of causes and error codes. A chart adds up any further kinds as "others". */
+const KIND_COLOURS = ["#d1495b", "#5468c4", "#dba11c", "#2a8c99", "#a765b5"];
+const GREY = "#8892a4";
+/** The colours of the events that are marked on the time axis, the most important event first. */
+const MARK_TONES = { loss: "bad", failover: "warn", join: "good" };
+/** The room that the label of a mark needs. */
+const MARK_LABEL_PX = 44;
 
 /** Returns the percentage of lookups that found their key in these samples of nodes; null without lookups. */
 export function hitRatio(nodes) {
@@ -22,85 +31,173 @@ function highest(nodes, field) {
   return values.length ? Math.max(...values) : null;
 }
 
-// `value` takes the sample of one node, `total` those of all. `top` is the lowest upper end of the axis.
-const CHARTS = [
-  { title: "Requests/s", hint: "lines include forwarded requests", format: count, top: 10, value: (it) => it.requests,
-    totalName: "from clients", total: (all) => sum(all, (it) => it.client_requests) },
-  { title: "Latency p99", hint: "execution time, without waiting", format: duration, top: 4000, value: (it) => it.p99_nanos,
-    totalName: "slowest node", total: (all) => highest(all, "p99_nanos") },
-  { title: "CPU", hint: "100% is one core", format: cpu, top: 100, value: (it) => it.cpu_ms,
-    totalName: "busiest node", total: (all) => highest(all, "cpu_ms") },
-  { title: "Hit ratio", format: percent, steps: [50], top: 100, isFixed: true, value: (it) => hitRatio([it]),
-    totalName: "overall", total: hitRatio },
-  { title: "Evictions/s", format: count, top: 10, value: (it) => it.evictions,
-    totalName: "in total", total: (all) => sum(all, (it) => it.evictions) },
-  { title: "Memory", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.memory,
-    totalName: "in total", total: (all) => sum(all, (it) => it.memory) },
-  { title: "Replication lag", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.lag,
-    totalName: "highest", total: (all) => highest(all, "lag") },
-];
+/** Returns the sum of all rates in a field, such as `errors`, of these samples of nodes. */
+const totalRate = (nodes, field) => sum(nodes.flatMap((it) => Object.values(it[field] ?? {})), (it) => it);
 
-for (const chart of CHARTS) {
-  Object.assign(chart, { figure: element("b"), frame: element("div"), tooltip: element("div", "tooltip") });
+// The keys are the values of `data-chart` in the page. `value` takes the sample of one node, and `total` takes those of all nodes.
+// `top` is the lowest upper end of the axis. A chart with `kinds` shows the rates in that field instead of a line for each node.
+const DEFINITIONS = {
+  requests: { title: "Requests/s", hint: "lines include forwarded requests", format: count, top: 10, value: (it) => it.requests,
+    totalName: "from clients", total: (all) => sum(all, (it) => it.client_requests) },
+  latency: { title: "Latency p99", hint: "what clients wait; grey is the slowest request", format: duration, isLogarithmic: true,
+    value: (it) => it.p99_nanos, backdrop: { name: "slowest request", value: (all) => highest(all, "max_nanos") },
+    totalName: "highest", total: (all) => highest(all, "p99_nanos") },
+  median: { title: "Latency p50", hint: "what a typical request waits", format: duration, isLogarithmic: true, value: (it) => it.p50_nanos,
+    totalName: "highest", total: (all) => highest(all, "p50_nanos") },
+  slow: { title: "Slow requests/s", hint: "10 ms or more, by cause", format: count, top: 2, kinds: "slow", empty: "No request has been slow",
+    totalName: "now", total: (all) => totalRate(all, "slow") },
+  errors: { title: "Errors/s", hint: "error replies, by code", format: count, top: 2, kinds: "errors", empty: "No client has had an error",
+    totalName: "now", total: (all) => totalRate(all, "errors") },
+  cpu: { title: "CPU", hint: "100% is one core", format: cpu, top: 100, value: (it) => it.cpu_ms,
+    totalName: "busiest node", total: (all) => highest(all, "cpu_ms") },
+  hits: { title: "Hit ratio", format: percent, steps: [25, 50], top: 100, isFixed: true, value: (it) => hitRatio([it]),
+    totalName: "overall", total: hitRatio },
+  evictions: { title: "Evictions/s", format: count, top: 10, value: (it) => it.evictions,
+    totalName: "in total", total: (all) => sum(all, (it) => it.evictions) },
+  memory: { title: "Memory", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.memory,
+    totalName: "in total", total: (all) => sum(all, (it) => it.memory) },
+  lag: { title: "Replication lag", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.lag,
+    totalName: "highest", total: (all) => highest(all, "lag") },
+};
+
+const charts = [...document.querySelectorAll("[data-chart]")].map((section) => {
+  const parts = { figure: element("b"), frame: element("div", "plot"), legend: element("div", "legend"), calm: note("") };
+  const chart = { ...DEFINITIONS[section.dataset.chart], ...parts, marks: element("div"), tooltip: element("div", "tooltip") };
   const heading = element("h2", "", chart.title, chart.figure, element("small", "", chart.hint ?? ""), element("small", "number", chart.totalName));
-  document.getElementById("charts").append(element("section", "", heading, chart.frame));
-  new ResizeObserver(() => chart.plot?.setSize({ width: chart.frame.clientWidth, height: HEIGHT })).observe(chart.frame);
+  chart.frame.append(chart.calm);
+  section.append(heading, chart.frame, chart.legend);
+  return chart;
+});
+
+/** Returns the options of uPlot for a line. A value without neighbours becomes a dot, because a line would not show it. */
+function lineStyle(width, colour) {
+  const filter = ({ data }, line) => data[line].flatMap((it, index, all) => (it != null && all[index - 1] == null && all[index + 1] == null ? [index] : []));
+  return { width, points: { show: false, size: 4, fill: colour, filter } };
 }
 
-function createPlot(chart, ids, data) {
+/** Returns one series for each node, and the chart's backdrop if it has one. A series has one value for each sample. */
+function nodeSeries({ value, backdrop }, samples) {
+  const ids = [...new Set(samples.flatMap((sample) => Object.keys(sample.nodes)))].sort(byName);
+  const lines = ids.map((id) => ({
+    id, name: shortId(id), colour: colour(id), style: lineStyle(ids.length > FEW_NODES ? 1 : 1.5, colour(id)),
+    values: samples.map(({ nodes }) => (nodes[id] ? value(nodes[id]) : null)),
+  }));
+  if (!backdrop) return lines;
+  const values = samples.map(({ nodes }) => backdrop.value(Object.values(nodes)));
+  return [{ name: backdrop.name, colour: GREY, style: { ...lineStyle(1.25, GREY), fill: `${GREY}26` }, values }, ...lines];
+}
+
+/** Returns one series for each of the most frequent causes or error codes, summed over the nodes. `total` is a number of requests. */
+function kindSeries(chart, samples) {
+  const rates = new Map();
+  samples.forEach(({ nodes }, index) => {
+    for (const [name, rate] of Object.values(nodes).flatMap((it) => Object.entries(it[chart.kinds] ?? {}))) {
+      if (!rates.has(name)) rates.set(name, samples.map(() => null));
+      rates.get(name)[index] += rate;
+    }
+  });
+  const seconds = samples.map(({ at_ms }, index) => (index ? at_ms - samples[index - 1].at_ms : SAMPLE_MS) / 1000);
+  const all = [...rates].map(([name, values]) => ({ name, values, total: values.reduce((total, it, index) => total + it * seconds[index], 0) }));
+  const shown = all.sort((a, b) => b.total - a.total).splice(0, KIND_COLOURS.length);
+  // A kind keeps its colour while it is in the chart.
+  for (const kind of shown) kind.colour = chart.series?.find((it) => it.name === kind.name)?.colour;
+  for (const kind of shown) kind.colour ??= KIND_COLOURS.find((free) => !shown.some((it) => it.colour === free));
+  const others = { name: "others", colour: GREY, total: sum(all, (it) => it.total), values: samples.map((_, index) => sum(all, (it) => it.values[index]) || null) };
+  const paths = uPlot.paths.bars({ size: [1, Infinity, 2], align: -1 });
+  return [...shown, ...(all.length ? [others] : [])].map((it) => ({ ...it, style: { width: 0, fill: it.colour, paths } }));
+}
+
+/** Returns the heights of stacked bars. The bars of each series cover the lower part of those before. */
+const stacked = (series) => series.map(({ values }, level) => values.map((own, index) => own && sum(series.slice(level), (it) => it.values[index])));
+
+/** Returns the options of uPlot for the scale and the axis of the values. */
+function valueAxis({ isLogarithmic, isFixed, top, steps, format }) {
+  const axis = { ...AXIS, size: 60, space: 24, values: (_plot, ticks) => ticks.map(format), ...(steps && { incrs: steps }) };
+  if (!isLogarithmic) return [{ range: (_plot, _min, max) => [0, isFixed ? top : Math.max(top, max * 1.1)] }, axis];
+  // The axis runs between powers of ten, and includes at least 100 µs to 1 ms.
+  const range = (_plot, min, max) => [10 ** Math.floor(Math.log10(Math.min(min || 1e5, 1e5))), 10 ** Math.ceil(Math.log10(Math.max(max, 1e6)))];
+  const splits = (_plot, _axis, min, max) => Array.from({ length: Math.round(Math.log10(max / min)) + 1 }, (_, power) => min * 10 ** power);
+  return [{ distr: 3, range }, { ...axis, splits, filter: (_plot, ticks) => ticks }];
+}
+
+/** Creates the plot anew, which uPlot needs when the series change. */
+function replacePlot(chart, data) {
   const timeLabels = (_plot, ticks, _axis, _space, step) => ticks.map((it) => timeOfDay(it * 1000).slice(0, step < 60 ? 8 : 5));
+  const [scale, axis] = valueAxis(chart);
   const options = {
-    width: chart.frame.clientWidth,
-    height: HEIGHT,
-    padding: [8, 22, 0, 0],
-    legend: { show: false },
     focus: { alpha: 0.12 },
     cursor: { y: false, drag: { x: false }, points: { show: false } },
-    scales: {
-      x: { range: ({ data: [times] }) => [Math.min(times[0], times.at(-1) - SPAN_SECONDS_MIN), times.at(-1)] },
-      y: { range: (_plot, _min, max) => [0, chart.isFixed ? chart.top : Math.max(chart.top, max * 1.1)] },
-    },
-    axes: [
-      { ...AXIS, size: 22, space: 64, grid: { show: false }, values: timeLabels },
-      { ...AXIS, size: 56, space: 18, ...(chart.steps && { incrs: chart.steps }), values: (_plot, ticks) => ticks.map(chart.format) },
-    ],
-    series: [{}, ...ids.map((id) => ({ stroke: colour(id), pxAlign: 0, width: ids.length > FEW_NODES ? 1 : 1.75, points: { show: false } }))],
-    hooks: { setCursor: [(plot) => showTooltip(chart, plot)] },
+    scales: { x: { range: ({ data: [times] }) => [Math.min(times[0], times.at(-1) - SPAN_SECONDS_MIN), times.at(-1)] }, y: scale },
+    axes: [{ ...AXIS, size: 22, space: 72, grid: { show: false }, values: timeLabels }, axis],
+    series: [{}, ...chart.series.map((it) => ({ stroke: it.colour, pxAlign: 0, points: { show: false }, ...it.style }))],
+    hooks: { setCursor: [(plot) => showTooltip(chart, plot)], draw: [(plot) => showMarks(chart, plot)] },
   };
   chart.plot?.destroy();
-  chart.ids = ids;
   chart.tooltip.hidden = true;
-  chart.plot = new uPlot(options, data, chart.frame);
-  chart.plot.over.append(chart.tooltip);
+  chart.plot = createPlot(chart.frame, options, data);
+  chart.plot.over.append(chart.marks, chart.tooltip);
 }
 
-/** Lists the nodes whose lines are nearest to the pointer. */
-function showTooltip({ tooltip, ids, format }, plot) {
+const seriesLabel = ({ id, name, colour }, className) => titled(id ?? name, element("span", className, swatch(colour), name));
+const eventLeft = (plot, event) => plot.valToPos(event.at_ms / 1000, "x");
+
+/** Marks losses, failovers and joins. Where labels would overlap, only the most important event gets one. */
+function showMarks({ marks, events }, plot) {
+  const labelled = [];
+  const mark = (event) => {
+    const left = eventLeft(plot, event);
+    // A label at the left edge would run into the axis.
+    const hasRoom = left > MARK_LABEL_PX / 2 && labelled.every((it) => Math.abs(it - left) > MARK_LABEL_PX);
+    if (hasRoom) labelled.push(left);
+    return styled({ left: `${left}px` }, element("div", `mark ${MARK_TONES[event.kind]}`, hasRoom ? element("span", "", event.kind) : ""));
+  };
+  const inRange = events.filter(({ at_ms }) => at_ms / 1000 >= plot.scales.x.min && at_ms / 1000 <= plot.scales.x.max);
+  show(marks, ...inRange.map(mark).reverse());
+}
+
+/** Lists the series that are nearest to the pointer, and names the marked event under the pointer. */
+function showTooltip({ tooltip, series, events, format }, plot) {
   const { idx, left, top } = plot.cursor;
   tooltip.hidden = idx == null;
   if (tooltip.hidden) return;
-  const distance = (it) => Math.abs(it.value - plot.posToVal(top, "y"));
-  const all = ids.map((id, line) => ({ id, value: plot.data[line + 1][idx] })).filter((it) => it.value != null);
+  const distance = (it) => (it.id ? Math.abs(plot.valToPos(it.value, "y") - top) : 0);
+  const all = series.map((it) => ({ ...it, value: it.values[idx] })).filter((it) => it.value != null);
   const rows = all.sort((a, b) => distance(a) - distance(b)).slice(0, TOOLTIP_ROWS_MAX).sort((a, b) => b.value - a.value);
-  tooltip.replaceChildren(table(rows, [[timeOfDay(plot.data[0][idx] * 1000), "", (it) => nodeLabel(it.id)], ["", "number", (it) => format(it.value)]]));
+  const columns = [[timeOfDay(plot.data[0][idx] * 1000), "", (it) => seriesLabel(it, "node")], ["", "number", (it) => format(it.value)]];
+  const event = events.find((it) => Math.abs(eventLeft(plot, it) - left) < 8);
+  tooltip.replaceChildren(table(rows, columns), event ? element("p", MARK_TONES[event.kind], event.text) : "");
   const fitsRight = left + tooltip.offsetWidth < plot.over.clientWidth;
   tooltip.style.left = `${Math.max(-plot.over.offsetLeft, fitsRight ? left + 12 : left - tooltip.offsetWidth - 12)}px`;
 }
 
-/** Draws the samples, of which there must be one at least. */
-export function showCharts(samples) {
-  const ids = [...new Set(samples.flatMap((sample) => Object.keys(sample.nodes)))].sort(byName);
+/** Returns the entry of a series in the legend. The entry of a node selects the node, like its row in the table. */
+function legendEntry(series) {
+  const entry = seriesLabel(series);
+  if (series.id) entry.dataset.node = series.id;
+  if (series.total) entry.append(element("small", "", ` (${plural(Math.max(1, Math.round(series.total)), "request")})`));
+  return entry;
+}
+
+/** Draws the charts of the tab that is shown. There must be at least one sample. */
+export function showCharts(samples, events) {
   const latest = Object.values(samples.at(-1).nodes);
-  for (const chart of CHARTS) {
-    const lines = ids.map((id) => samples.map(({ nodes }) => (nodes[id] ? chart.value(nodes[id]) : null)));
-    const data = [samples.map((sample) => sample.at_ms / 1000), ...lines];
-    if (chart.ids?.join() === ids.join()) chart.plot.setData(data);
-    else createPlot(chart, ids, data);
-    chart.figure.textContent = chart.format(latest.length ? chart.total(latest) : null);
+  const identity = (series) => JSON.stringify(series?.map((it) => [it.name, it.colour]));
+  for (const chart of charts.filter((it) => it.frame.clientWidth)) {
+    const series = chart.kinds ? kindSeries(chart, samples) : nodeSeries(chart, samples);
+    const isSame = identity(series) === identity(chart.series);
+    const data = [samples.map((it) => it.at_ms / 1000), ...(chart.kinds ? stacked(series) : series.map((it) => it.values))];
+    chart.series = series;
+    chart.events = Object.keys(MARK_TONES).flatMap((kind) => events.filter((it) => it.kind === kind));
+    if (isSame) chart.plot.setData(data);
+    else replacePlot(chart, data);
+    chart.plot.root.hidden = !series.length;
+    show(chart.calm, chart.empty && !series.length ? `${chart.empty} since ${timeOfDay(samples[0].at_ms)}.` : "");
+    show(chart.legend, ...series.map(legendEntry));
+    show(chart.figure, chart.format(latest.length ? chart.total(latest) : null));
   }
 }
 
 /** Dims all lines but that of one node; none without an id. */
 export function focusCharts(id) {
-  for (const { plot, ids } of CHARTS) plot?.setSeries(ids.indexOf(id) + 1 || null, { focus: true });
+  for (const { plot, series } of charts) plot?.setSeries((id && series.findIndex((it) => it.id === id) + 1) || null, { focus: true });
 }

@@ -10,6 +10,8 @@ export const count = (value) => (value == null ? MISSING : compact.format(value)
 export const exact = (value) => value.toLocaleString("en");
 export const plural = (value, noun) => `${exact(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const percent = (value) => (value == null ? MISSING : `${+value.toFixed(1)}%`);
+/** Formats a fraction from 0 to 1 as a percentage. */
+export const ratio = (value) => percent(value == null ? null : 100 * value);
 export const timeOfDay = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 /** Formats the milliseconds of CPU time in one second as a share of one core. */
 export const cpu = (ms) => percent(ms == null ? null : Math.round(ms / 10));
@@ -54,15 +56,25 @@ export function element(tag, className, ...children) {
 export const titled = (title, made) => Object.assign(made, { title });
 export const badge = (tone, text) => element("span", `badge ${tone}`, text);
 export const note = (text) => element("p", "empty", text);
+export const keyName = (key) => titled(key, element("code", "", key));
+
+/** Returns an element that has these CSS properties. The content security policy forbids the attribute `style`. */
+export function styled(properties, made) {
+  Object.assign(made.style, properties);
+  return made;
+}
+
+export const swatch = (background) => styled({ background }, element("i", "swatch"));
+
+/** Returns a horizontal bar. Each part is a fraction of the bar's length, and optionally a colour. */
+export function meter(...parts) {
+  return element("span", "meter", ...parts.map(([share, background = ""]) => styled({ width: ratio(Math.min(1, share ?? 0)), background }, element("i"))));
+}
 
 /** Shortens a long id. The ids of pods and hosts differ at the end of their first DNS label. */
 export const shortId = (id) => (id.length <= 16 ? id : id.replace(/^([a-z][^.]*)\.[^:]*/i, "$1").replace(/^(.{7}).{2,}(.{8})$/, "$1…$2"));
 
-export function nodeLabel(id, text = shortId(id)) {
-  const swatch = element("i");
-  swatch.style.background = colour(id);
-  return titled(id, element("span", "node", swatch, text));
-}
+export const nodeLabel = (id, text = shortId(id)) => titled(id, element("span", "node", swatch(colour(id)), text));
 
 /** Returns a table. A column is a heading, a class, and a function from an item to the contents of its cell. */
 export function table(items, columns, decorateRow = () => {}) {
@@ -76,9 +88,9 @@ export function table(items, columns, decorateRow = () => {}) {
   return element("table", "", element("tr", "", ...columns.map(([heading, style]) => element("th", style, heading))), ...rows);
 }
 
-/** Replaces the contents of the element with this id, unless they are the same or text is selected inside it. */
-export function show(id, ...children) {
-  const [panel, selection] = [document.getElementById(id), getSelection()];
+/** Replaces the contents of an element, unless they are the same or text is selected inside it. `target` is the element or its id. */
+export function show(target, ...children) {
+  const [panel, selection] = [target instanceof Element ? target : document.getElementById(target), getSelection()];
   const next = panel.cloneNode();
   next.append(...children);
   const hasSelection = !selection.isCollapsed && panel.contains(selection.anchorNode) && panel.contains(selection.focusNode);

@@ -19,13 +19,15 @@ const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// The path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 9] = [
+const ASSETS: [(&str, &str, &str); 11] = [
     ("/", "text/html; charset=utf-8", include_str!("../assets/index.html")),
     ("/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
     ("/style.css", CSS, include_str!("../assets/style.css")),
+    ("/analysis.js", JAVASCRIPT, include_str!("../assets/analysis.js")),
     ("/app.js", JAVASCRIPT, include_str!("../assets/app.js")),
     ("/charts.js", JAVASCRIPT, include_str!("../assets/charts.js")),
     ("/format.js", JAVASCRIPT, include_str!("../assets/format.js")),
+    ("/plot.js", JAVASCRIPT, include_str!("../assets/plot.js")),
     ("/ring.js", JAVASCRIPT, include_str!("../assets/ring.js")),
     ("/uplot.css", CSS, include_str!("../assets/vendor/uplot-1.6.32/uPlot.min.css")),
     ("/uplot.js", JAVASCRIPT, UPLOT),
