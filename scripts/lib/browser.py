@@ -9,6 +9,8 @@ from .processes import START_TIMEOUT_S, free_port
 
 FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update",
          "--disable-sync", "--disable-dev-shm-usage", "--no-proxy-server", "--hide-scrollbars"]
+# WebDriver's code for the key.
+ENTER_KEY = "\ue007"
 
 
 class Browser:
@@ -33,9 +35,15 @@ class Browser:
     def evaluate(self, expression, *arguments):
         return self._post("/execute/sync", script=f"return {expression}", args=arguments)
 
+    def press_enter(self, selector):
+        """Gives the first matching element the keyboard focus, and presses Enter."""
+        [element] = self._post("/element", using="css selector", value=selector).values()
+        self._post(f"/element/{element}/value", text=ENTER_KEY)
+
     def texts(self, selector):
-        """The text of each matching element, with single spaces."""
-        texts = self.evaluate("[...document.querySelectorAll(arguments[0])].map(it => it.innerText ?? '')", selector)
+        """The text of each matching element that is not hidden, with single spaces."""
+        visible = "[...document.querySelectorAll(arguments[0])].filter(it => it.checkVisibility())"
+        texts = self.evaluate(f"{visible}.map(it => it.innerText ?? '')", selector)
         return [" ".join(text.split()) for text in texts]
 
     def wait_for(self, what, condition):
@@ -63,6 +71,8 @@ class Browser:
         for _ in range(2):
             # The height depends on the width.
             self.resize(width, self.evaluate("document.body.offsetHeight"))
+        # Charts follow a new size in the next frame.
+        self.evaluate("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))")
         path.write_bytes(base64.b64decode(self.devtools("Page.captureScreenshot")["data"]))
 
     def devtools(self, command, **parameters):
