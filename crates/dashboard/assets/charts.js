@@ -44,7 +44,7 @@ const DEFINITIONS = {
     totalName: "highest", total: (all) => highest(all, "p99_nanos") },
   median: { title: "Latency p50", hint: "what a typical request waits", format: duration, isLogarithmic: true, value: (it) => it.p50_nanos,
     totalName: "highest", total: (all) => highest(all, "p50_nanos") },
-  slow: { title: "Slow requests/s", hint: "10 ms or more, by cause", format: count, top: 2, kinds: "slow", empty: "No request has been slow",
+  slow: { title: "Slow requests/s", hint: "by cause", format: count, top: 2, kinds: "slow", empty: "No request has been slow",
     totalName: "now", total: (all) => totalRate(all, "slow") },
   errors: { title: "Errors/s", hint: "error replies, by code", format: count, top: 2, kinds: "errors", empty: "No client has had an error",
     totalName: "now", total: (all) => totalRate(all, "errors") },

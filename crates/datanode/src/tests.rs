@@ -22,6 +22,7 @@ use annulet_cluster::message::{
     Addresses, AttemptId, Config as Topology, MemberInfo, MemberState, MemberUpdate,
     PROTOCOL_VERSION, SlotsConfig,
 };
+use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotEvent;
 use annulet_commands::Mode;
@@ -101,10 +102,22 @@ impl Member {
     }
 
     /// Lets a node own every slot.
-    fn configure(&self, addresses: Addresses, node: NodeRef, (version, epoch): (u64, Epoch)) {
+    fn configure(&self, addresses: Addresses, node: NodeRef, at: (u64, Epoch)) {
+        self.configure_replicated(addresses, node, at, Vec::new());
+    }
+
+    /// Lets a node own every slot, with replicas that never answer.
+    fn configure_replicated(
+        &self,
+        addresses: Addresses,
+        node: NodeRef,
+        (version, epoch): (u64, Epoch),
+        replicas: Vec<NodeRef>,
+    ) {
         let state = MemberState::Active;
+        let replication = ClusterPolicy { replicas: replicas.len(), ..Default::default() };
         let slots = SlotsConfig {
-            replicas: Vec::new(),
+            replicas,
             failover: Epoch(0),
             waiting_since: None,
             slots: Slot::all().collect(),
@@ -134,7 +147,7 @@ impl Member {
                 pid: 1,
             }]),
             settings: Settings::default(),
-            replication: Default::default(),
+            replication,
         };
         drop(assignment::configure(&self.node, &topology).expect("a configuration"));
     }
@@ -221,16 +234,23 @@ impl Wire {
         bytes
     }
 
-    /// Reads the answer to a frame, without what depends on time: the `DELAY` frames before it, and the reports behind its replies.
-    async fn answer_without_reports(&mut self) -> Vec<u8> {
-        let mut header = self.bytes(13).await;
-        while header == b"*5\r\n$5\r\nDELAY" {
+    /// Reads the first 13 bytes of the next answer. Skips the `DELAY` frames before it, because they depend on time.
+    async fn start_of_answer(&mut self) -> Vec<u8> {
+        loop {
+            let start = self.bytes(13).await;
+            if start != b"*5\r\n$5\r\nDELAY" {
+                return start;
+            }
             // The end of this line, and two lines for each of the four fields.
             for _ in 0..9 {
                 self.line().await;
             }
-            header = self.bytes(13).await;
         }
+    }
+
+    /// Reads the answer to a frame, without the reports behind its replies, which contain times.
+    async fn answer_without_reports(&mut self) -> Vec<u8> {
+        let header = self.start_of_answer().await;
         let mut fields = header.strip_prefix(b"RES").expect("a RES frame");
         let count = fields.get_u16_le();
         let id = fields.get_u64_le();
@@ -257,6 +277,10 @@ impl Wire {
             bytes = bytes
                 .strip_prefix(&read[..])
                 .unwrap_or_else(|| panic!("{} instead of {}", text(&read), text(bytes)));
+        }
+        if bytes.starts_with(b"*4\r\n$6\r\nANSWER") {
+            let start = self.start_of_answer().await;
+            bytes = bytes.strip_prefix(&start[..]).expect("an ANSWER frame");
         }
         let mut read = vec![0; bytes.len()];
         let whole = tokio::time::timeout(TIMEOUT, self.0.read_exact(&mut read)).await;

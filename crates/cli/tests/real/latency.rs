@@ -163,3 +163,25 @@ fn every_request_of_a_pipeline_is_in_the_histogram_once() {
         assert_eq!(histogram.items().remove(1).integer(), count, "{command}");
     }
 }
+
+#[test]
+fn requests_that_arrive_during_a_pause_count_from_their_own_arrival() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let mut admin = Client::connect(port);
+    assert_eq!(admin.call(&["CLIENT", "PAUSE", "60000", "WRITE"]), Value::ok());
+    let mut client = Client::connect(port);
+    client.send(&resp::request(&["SET", "k", "v"])).expect("it is sent");
+    wait::until("the client is paused", WITHIN, || info(port, "blocked_clients") == 1);
+    // The last command is not in the first batch.
+    let later = [resp::request(&["INCR", "n"]).repeat(200), resp::request(&["DECR", "n"])].concat();
+    let expected_bytes = info(port, "total_net_input_bytes") + later.len() as u64;
+    client.send(&later).expect("it is sent");
+    wait::until("the node has read it", WITHIN, || {
+        info(port, "total_net_input_bytes") >= expected_bytes
+    });
+    std::thread::sleep(2 * DELAY);
+    admin.call(&["CLIENT", "UNPAUSE"]);
+    (0..202).for_each(|_| drop(client.read().expect("a reply")));
+    assert!(p99(port, "decr") >= DELAY.as_micros());
+}

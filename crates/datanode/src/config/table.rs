@@ -175,7 +175,7 @@ annulet_net::settings! {
 
         /// Which keyspace notifications are published. The value uses the same letters as in Redis, such as "KEA".
         notify_keyspace_events: String = String::new(), event_classes;
-        /// A command enters the slow log if it takes at least this number of microseconds. With -1, the slow log is off.
+        /// A request is slow if its client waits for at least this number of microseconds. With -1, the slow log and the counters of slow requests are off.
         slowlog_log_slower_than: i64 = 10_000, integer::<i64>(-1..=i64::MAX);
         /// The number of entries that the slow log keeps. An entry takes up to 4 KiB.
         slowlog_max_len: usize = 128, integer::<usize>(0..=100_000);

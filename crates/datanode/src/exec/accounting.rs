@@ -102,7 +102,7 @@ fn record_details(node: &Node, client_id: u64, spec: &Spec, report: &CallReport,
 /// Adds a command that was slow within a script or a transaction to the slow log.
 pub(crate) fn log_nested(node: &Node, client_id: u64, call: SlowCall) {
     let client = node.clients.address_and_name(client_id).unwrap_or_default();
-    node.stats.slow_log.add(call, clock::unix_millis() / 1000, client, None, false);
+    node.stats.slow_log.add(call, clock::unix_millis() / 1000, client, None);
 }
 
 /// Records that a command was refused because database `db` is sharded. `names` has the command, and then its caller if there is one.

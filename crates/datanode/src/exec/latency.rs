@@ -11,7 +11,26 @@ use annulet_ring::NodeId;
 use super::accounting::RequestArgs;
 use crate::node::Node;
 use crate::state::stall::Stall;
-use crate::state::stats::{Cause, CauseKind, EXPLAINED_MS_MIN, SlowCall, write_excerpt};
+use crate::state::stats::{
+    CallReport, Cause, CauseKind, EXPLAINED_MS_MIN, LoggedCause, SlowCall, write_excerpt,
+};
+
+/// What is known about the execution of a request's command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Execution {
+    /// The command has not run.
+    Rejected,
+    /// The command has run for this many nanoseconds. The time is 0 if the command is too short to be timed.
+    Took(u64),
+    /// The command has run in steps, as KEYS does. All of its time counts as execution, unless a wait explains it.
+    InSteps,
+}
+
+impl Execution {
+    pub(crate) fn of(report: &CallReport) -> Self {
+        if report.is_rejected { Self::Rejected } else { Self::Took(report.timing.mean_nanos()) }
+    }
+}
 
 /// A request whose reply has just become ready, and which may have been slow.
 #[derive(Clone, Copy)]
@@ -21,8 +40,7 @@ pub(crate) struct FinishedRequest<'a> {
     pub(crate) args: RequestArgs<'a>,
     /// When the request was read, in nanoseconds since boot.
     pub(crate) read_nanos: u64,
-    /// How long the command itself has run, or 0 if that was not measured. It is `None` if the command was rejected.
-    pub(crate) execution_nanos: Option<u64>,
+    pub(crate) execution: Execution,
     /// The number of requests that were answered together with this one, including itself.
     pub(crate) count: u64,
 }
@@ -30,8 +48,10 @@ pub(crate) struct FinishedRequest<'a> {
 /// Reports a request if it was slow. Must be called on the worker of its client, right after its last wait.
 #[cold]
 pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
-    let FinishedRequest { spec, read_nanos, .. } = request;
-    let execution_nanos = request.execution_nanos.unwrap_or(0);
+    let FinishedRequest { read_nanos, execution, .. } = request;
+    // This is the command that the client has sent, even if an internal command has run for it.
+    let spec = TABLE[number(request.spec)];
+    let execution_nanos = if let Execution::Took(nanos) = execution { nanos } else { 0 };
     let stats = &node.stats;
     let now_nanos = clock::boot_nanos();
     let nanos = now_nanos.saturating_sub(read_nanos).max(execution_nanos);
@@ -40,15 +60,24 @@ pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
         return;
     }
     let now_ms = now_nanos / 1_000_000;
-    let has_waited = micros >= EXPLAINED_MS_MIN * 1000 && 2 * execution_nanos < nanos;
     let cause = (micros >= EXPLAINED_MS_MIN * 1000).then(|| {
         let me = node.topology.me().id;
-        // If nothing explains a wait, this node was busy with other requests.
-        let Cause { kind, node } = stats
-            .delays
-            .explain(&me, read_nanos / 1_000_000..now_ms)
-            .unwrap_or(Cause { kind: CauseKind::Node, node: me });
-        Cause { kind: if has_waited { kind } else { CauseKind::Execution }, node }
+        let delay = stats.delays.explain(&me, read_nanos / 1_000_000..now_ms);
+        match delay {
+            _ if 2 * execution_nanos >= nanos => {
+                Cause { kind: CauseKind::Execution, node: delay.map_or(me, |it| it.node) }
+            }
+            Some(cause) => cause,
+            None if execution == Execution::InSteps => {
+                Cause { kind: CauseKind::Execution, node: me }
+            }
+            // This node was busy with other requests.
+            None => Cause { kind: CauseKind::Node, node: me },
+        }
+    });
+    let has_waited = cause.as_ref().is_some_and(|cause| match execution {
+        Execution::InSteps => cause.kind != CauseKind::Execution,
+        Execution::Took(_) | Execution::Rejected => 2 * execution_nanos < nanos,
     });
     let waited_for = cause.as_ref().filter(|_| has_waited);
 
@@ -67,7 +96,7 @@ pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
     }
     // The commands within EXEC are logged instead of it, but they do not show its wait.
     let is_logged = match waited_for {
-        None => request.execution_nanos.is_some() && !spec.flags.contains(Flags::SKIP_SLOW_LOG),
+        None => execution != Execution::Rejected && !spec.flags.contains(Flags::SKIP_SLOW_LOG),
         Some(_) => {
             stats.slow_log.is_slow(execution_nanos / 1000) || stats.slow_log.admits_wait(now_ms)
         }
@@ -76,14 +105,15 @@ pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
         let mut excerpt = Vec::new();
         if spec.flags.contains(Flags::SKIP_SLOW_LOG) {
             // The arguments are internal, or secret.
-            let name = OwnedArgs::from_iter([TABLE[number(spec)].name.to_ascii_uppercase()]);
+            let name = OwnedArgs::from_iter([spec.name.to_ascii_uppercase()]);
             write_excerpt(name.as_args(), &mut excerpt);
         } else {
             request.args.write_excerpt(&mut excerpt);
         }
         let client = node.clients.address_and_name(request.client_id).unwrap_or_default();
         let call = SlowCall::from_excerpt(&excerpt, micros);
-        stats.slow_log.add(call, now_seconds, client, cause, has_waited);
+        let cause = cause.map(|cause| LoggedCause { cause, has_waited });
+        stats.slow_log.add(call, now_seconds, client, cause);
     }
 }
 

@@ -17,6 +17,7 @@ use super::connection::request::Request;
 use super::connection::state::{ConnectionState, is_rejection};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
+use crate::exec::latency::Execution;
 use crate::state::stats::{CallReport, CauseKind, Timing};
 
 /// A command that runs in a task of its own, such as BLPOP or SCAN. It is a barrier: the connection starts no later request until the
@@ -94,16 +95,17 @@ where
         if is_wait {
             shared.times.exclude_wait(u64::MAX);
         }
-        let execution_nanos = report.execution_nanos();
+        let mut execution = Execution::of(&report);
         if report.timing.weight == 0 && !report.is_rejected {
             // As in Redis, the time for which a client is blocked does not count.
             let nanos =
                 if is_blocking { 0 } else { clock::monotonic_nanos().saturating_sub(began) };
             report.timing = Timing { nanos, weight: 1 };
+            execution = if is_blocking { execution } else { Execution::InSteps };
         }
         shared.record(head.spec, &report, &out);
         let args = RequestArgs::Parsed(command.args.as_args());
-        shared.report_late_reply(reply_index, head.spec, args, execution_nanos);
+        shared.report_late_reply(reply_index, head.spec, args, execution);
         if outcome.is_none() {
             return;
         }
@@ -118,17 +120,20 @@ where
 }
 
 /// Keeps the connection from starting further requests until the async closure `wait` has finished in a new task. No reply is written.
-/// `cause` is what the requests wait for meanwhile.
+/// `cause` is what the requests wait for meanwhile, unless `wait` notes that itself.
 pub(super) fn wait_for(
     shared: &Rc<ConnectionState>,
-    cause: CauseKind,
+    cause: Option<CauseKind>,
     wait: impl AsyncFnOnce(&ConnectionState) + 'static,
 ) {
     let shared = Rc::clone(shared);
     shared.barrier.is_running.set(true);
     shared.count();
     tokio::task::spawn_local(async move {
-        shared.node.stats.delays.during(cause, wait(&shared)).await;
+        match cause {
+            Some(cause) => shared.node.stats.delays.during(cause, wait(&shared)).await,
+            None => wait(&shared).await,
+        }
         shared.barrier.is_running.set(false);
         shared.count();
         shared.wake.raise();

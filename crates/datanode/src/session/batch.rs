@@ -103,6 +103,12 @@ impl ConnectionLoop {
     /// Runs at most one batch of requests from the input buffer. Returns true if the buffer may hold more requests that can run
     /// now.
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
+        let Connection { shared, session, socket, .. } = &self.connection;
+        if !socket.input.is_empty() {
+            // A client that has sent wrong passwords is delayed on purpose.
+            let restarts = self.unread_since_ms.is_some() || !session.authenticated;
+            shared.times.note_input(socket.input.len(), restarts);
+        }
         if self.connection.session.closing
             || self.connection.session.slowed_down
             || self.must_stop()
@@ -124,9 +130,6 @@ impl ConnectionLoop {
         }
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
-        if !input.is_empty() {
-            self.connection.shared.times.begin_batch(input.len(), self.unread_since_ms.is_some());
-        }
         let end = self.read_batch(&input, buffers);
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
         let mut used_bytes = 0;

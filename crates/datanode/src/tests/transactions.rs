@@ -237,3 +237,23 @@ async fn without_a_data_directory_the_last_save_is_the_start() {
     };
     assert_eq!(line, format!("rdb_last_save_time:{started}\r\n"));
 }
+
+#[tokio::test]
+async fn a_transaction_that_no_replica_acknowledges_is_indeterminate() {
+    let member = Member::new();
+    let node = &member.node;
+    let addresses = node.settings.resolved.announce.clone();
+    let epoch = Epoch(EPOCH.0 + 1);
+    member.configure_replicated(addresses, node.topology.me(), (2, epoch), vec![another()]);
+    let slot = Slot::of_key(b"k");
+    let mut client = Wire::to(&member.client).await;
+    for (words, reply) in [(&["MULTI"][..], "+OK\r\n"), (&["SET", "k", "v"], "+QUEUED\r\n")] {
+        client.send(&request(words)).await;
+        client.receives(reply.as_bytes()).await;
+    }
+    client.send(&request(&["EXEC"])).await;
+    member::until("it has run", || !node.slots.keyspace().lock(slot).entries().is_empty()).await;
+    node.durability.replication.revoke_tickets(slot, |_| true);
+    let reply = client.line().await;
+    assert!(reply.starts_with("-INDETERMINATE"), "{reply}");
+}

@@ -1,6 +1,6 @@
 //! SLOWLOG subcommand [argument ...]
 //!
-//! Commands that took longer than `slowlog-log-slower-than`. Each subcommand has a file of its own.
+//! Commands for which a client waited at least `slowlog-log-slower-than`. Each subcommand has a file of its own.
 //!
 //! > SLOWLOG nosuch
 //! (error) ERR unknown subcommand 'nosuch'. Try SLOWLOG HELP.

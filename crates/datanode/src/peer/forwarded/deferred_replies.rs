@@ -27,7 +27,7 @@ use crate::peer::link::fragments::FrameWriter;
 use crate::peer::link::wire::forward::{ForwardStatus, ResultWriter};
 use crate::peer::link::wire::{AnswerFrame, DelayFrame};
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
-use crate::state::stats;
+use crate::state::stats::{self, Cause, CauseKind};
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
 
@@ -143,6 +143,18 @@ impl DeferredReplies {
         {
             let delay = DelayFrame { id: frame.id, millis: now_ms - frame.received_ms, cause };
             self.ready.borrow_mut().add(frame.id, |out| delay.encode(out));
+        }
+    }
+
+    /// Tells the other node why the answer to its `CALL` is late, if it is. The handler has begun at `began_ms`.
+    pub(crate) fn explain_call(&self, node: &Node, id: u64, began_ms: u64) {
+        let now_ms = clock::boot_millis();
+        if node.stats.delays.is_long(began_ms, now_ms) {
+            let me = node.topology.me().id;
+            let cause = node.stats.delays.explain(&me, began_ms..now_ms);
+            let cause = cause.unwrap_or(Cause { kind: CauseKind::Execution, node: me });
+            let delay = DelayFrame { id, millis: now_ms - began_ms, cause };
+            self.ready.borrow_mut().add(id, |out| delay.encode(out));
         }
     }
 
@@ -448,8 +460,8 @@ async fn run_pending(
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + timeout_ms / 4)).await;
         let now = clock::boot_millis();
         pending.note_delay(node, since_ms);
-        // The frame may be woken very often, so its cause is sent again only when its wait has doubled.
-        if now - since_ms > 2 * explained_ms {
+        // The frame may be woken very often, so its cause is sent again only when its wait has grown by half.
+        if now - since_ms > explained_ms + explained_ms / 2 {
             deferred.explain_delay(node, frame, now);
             explained_ms = now - since_ms;
         }

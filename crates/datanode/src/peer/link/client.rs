@@ -28,7 +28,7 @@ use super::wire::forward::{Decoded, ForwardResponse, is_binary};
 use super::wire::{AnswerFrame, DelayFrame, LIMITS, LinkPurpose};
 use crate::node::Node;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
-use crate::state::stats::{Cause, CauseKind, Delays};
+use crate::state::stats::{CauseKind, Delays};
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 use crate::util::parse::number;
@@ -57,8 +57,8 @@ struct InFlightRequest {
     timeout_ms: u64,
     /// When the request was queued, in milliseconds since boot.
     sent_ms: u64,
-    /// What the request has waited for at the other node, if that was most of its time.
-    cause: Option<Box<Cause>>,
+    /// What the other node has last said about the request's wait there.
+    delay: Option<Box<DelayFrame>>,
 }
 
 /// A connection on which one worker thread sends requests to one other node.
@@ -253,7 +253,7 @@ impl PeerLink {
         let timeout_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
         let deadline = deadline + ANSWER_GRACE_MS;
         let request =
-            InFlightRequest { handler, token, deadline, timeout_ms, sent_ms: now_ms, cause: None };
+            InFlightRequest { handler, token, deadline, timeout_ms, sent_ms: now_ms, delay: None };
         let id = state.pending.add(request);
         state.stamp(now_ms);
         state.output.add(id, |out| encode(id, out));
@@ -417,10 +417,9 @@ impl PeerLink {
                 self.state.borrow_mut().clock = SenderClock::new(link_ms, clock::boot_millis());
             }
             b"DELAY" => {
-                let DelayFrame { id, millis, cause } = DelayFrame::decode(args)?;
-                if let Some(request) = self.state.borrow_mut().pending.get_mut(id) {
-                    let waited_ms = clock::boot_millis().saturating_sub(request.sent_ms);
-                    request.cause = (millis >= waited_ms / 2).then(|| Box::new(cause));
+                let delay = DelayFrame::decode(args)?;
+                if let Some(request) = self.state.borrow_mut().pending.get_mut(delay.id) {
+                    request.delay = Some(Box::new(delay));
                 }
             }
             b"ALIVE" => {}
@@ -462,10 +461,13 @@ impl PeerLink {
     #[inline(never)]
     fn note_delay(&self, request: &InFlightRequest) {
         if !request.handler.is_long_poll() {
-            let (kind, node) = request
-                .cause
-                .as_ref()
-                .map_or((CauseKind::Node, &self.to.id), |it| (it.kind, &it.node));
+            let waited_ms = clock::boot_millis().saturating_sub(request.sent_ms);
+            let (kind, node) = match &request.delay {
+                Some(delay) if delay.millis >= waited_ms / 2 => {
+                    (delay.cause.kind, &delay.cause.node)
+                }
+                _ => (CauseKind::Node, &self.to.id),
+            };
             self.delays.note(kind, Some(node.clone()), request.sent_ms);
         }
     }

@@ -12,7 +12,7 @@
 //! | `FWD` header, requests, ids | sender | forwards commands to the owner of their slots |
 //! | `RES` header, table, replies | receiver | states the outcome of each command; also declines or fails any other request |
 //! | `UNACKED id may-fail-over` | receiver | says that the commands may have run, but a replica or the disk has not acknowledged them |
-//! | `DELAY id ms cause node` | receiver | says why the next answer to a `FWD` is late |
+//! | `DELAY id ms cause node` | receiver | says why the next answer to a `FWD` or `CALL` is late |
 //! | `BLOCK id db resp since random waited budget-ms version request [ids [tracker]]` | sender | forwards a blocking command |
 //! | `MESSAGES id header records` | sender | carries pub/sub messages and subscription counts |
 //! | `CALL id name body` | sender | carries any other request, as a [serialized type](crate::peer::requests) |
@@ -208,12 +208,12 @@ impl<'a> AnswerFrame<'a> {
     }
 }
 
-/// A `DELAY` message, which says why the next answer to a batch of forwarded commands is late.
+/// A `DELAY` message, which says why the next answer to a batch of forwarded commands or to a `CALL` is late.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DelayFrame {
-    /// The id of the batch.
+    /// The id of the request.
     pub(crate) id: u64,
-    /// For how many milliseconds the batch has been at the receiving node.
+    /// For how many milliseconds the request has been at the receiving node.
     pub(crate) millis: u64,
     pub(crate) cause: Cause,
 }

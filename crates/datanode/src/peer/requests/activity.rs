@@ -9,7 +9,7 @@ use annulet_resp::{Args, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
 use crate::node::Node;
-use crate::state::stats::Cause;
+use crate::state::stats::LoggedCause;
 
 /// The activity report for the dashboard lists at most this many slow commands.
 const SLOW_COMMANDS_MAX: usize = 8;
@@ -50,17 +50,15 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
     Reply::new(out, Version::Resp2).bulk(&activity.to_json());
 }
 
-fn without_values((entry, cause): &(SlowLogEntry, Option<Cause>)) -> SlowCommand {
-    let has_waited =
-        entry.args.last().is_some_and(|it| cause.is_some() && it.starts_with(b"(waited"));
-    let request = OwnedArgs::from_iter(&entry.args[..entry.args.len() - usize::from(has_waited)]);
+fn without_values((entry, cause): &(SlowLogEntry, Option<LoggedCause>)) -> SlowCommand {
+    let request = OwnedArgs::from_iter(&entry.args);
     let args = request.as_args();
     let spec = annulet_commands::resolve(args).ok();
     let key = spec.and_then(|spec| args.get(spec.keys.first(args)?));
     SlowCommand {
         at_seconds: entry.at_seconds,
         micros: entry.micros,
-        cause: cause.as_ref().map_or_else(|| "execution".to_owned(), Cause::to_string),
+        cause: cause.as_ref().map_or_else(|| "execution".to_owned(), |it| it.cause.to_string()),
         name: spec.map_or_else(|| String::from_utf8_lossy(args.name()).into(), |it| it.name.into()),
         key: String::from_utf8_lossy(key.unwrap_or_default()).into(),
     }

@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use annulet_net::clock;
+
 use crate::node::Node;
 use crate::peer::forwarded::deferred_replies::{DeferredReplies, spawn};
 use crate::peer::link::wire::CallFrame;
@@ -77,7 +79,10 @@ fn serve_as<R: PeerRequest>(
 
 /// Runs the handler of a request from another node, and queues the response for sending to that node.
 async fn answer<R: PeerRequest>(node: &Node, id: u64, request: R, deferred: &DeferredReplies) {
-    match request.handle(node, |part| deferred.add_part(id, &codec::encode(&part))).await {
+    let began_ms = clock::boot_millis();
+    let outcome = request.handle(node, |part| deferred.add_part(id, &codec::encode(&part))).await;
+    deferred.explain_call(node, id, began_ms);
+    match outcome {
         Ok(response) => deferred.respond(id, &codec::encode(&response)),
         Err(error) => deferred.respond_with_error(id, &error),
     }

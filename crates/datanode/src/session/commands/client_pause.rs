@@ -100,7 +100,7 @@ pub(crate) fn holds(
         // The client has given up, and does not expect its write to run later.
         connection.session.closing = true;
     } else if connection.shared.is_idle() {
-        barrier::wait_for(&connection.shared, CauseKind::ClientPause, async move |shared| {
+        barrier::wait_for(&connection.shared, Some(CauseKind::ClientPause), async move |shared| {
             sleep(shared, pause).await
         });
     }

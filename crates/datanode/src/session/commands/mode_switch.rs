@@ -47,7 +47,7 @@ pub(crate) fn holds(connection: &Connection, node: &Node, request: &Request<'_>)
         return false;
     }
     if connection.shared.is_idle() {
-        barrier::wait_for(&connection.shared, CauseKind::Migration, async move |shared| {
+        barrier::wait_for(&connection.shared, Some(CauseKind::Migration), async move |shared| {
             let mut changes = shared.node.slots.state_changes();
             while paused_database(&shared.node) == Some(paused) {
                 let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;

@@ -76,9 +76,11 @@ impl MonitorFeed {
         }
         if broker.is_full() {
             if is_idle {
-                barrier::wait_for(&connection.shared, CauseKind::Subscribers, async |shared| {
-                    shared.node.pubsub.broker.room().await
-                });
+                barrier::wait_for(
+                    &connection.shared,
+                    Some(CauseKind::Subscribers),
+                    async |shared| shared.node.pubsub.broker.room().await,
+                );
             }
             return BatchFlow::Hold;
         }

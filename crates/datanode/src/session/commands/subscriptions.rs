@@ -163,16 +163,20 @@ impl Subscriber {
         let channels = &connection.shared.node.pubsub.broker;
         match (command, &mut self.subscriptions) {
             (PubSub::Publish(_), _) if channels.is_full() => {
-                barrier::wait_for(&connection.shared, CauseKind::Subscribers, async |shared| {
-                    shared.node.pubsub.broker.room().await
-                });
+                barrier::wait_for(
+                    &connection.shared,
+                    Some(CauseKind::Subscribers),
+                    async |shared| shared.node.pubsub.broker.room().await,
+                );
             }
             // PUBLISH on other nodes has counted this client as a receiver of the messages that are on their way.
             (PubSub::Unsubscribe(_), Some(it)) if !it.has_caught_up && channels.has_peers() => {
                 it.has_caught_up = true;
-                barrier::wait_for(&connection.shared, CauseKind::Subscribers, async |shared| {
-                    shared.node.pubsub.broker.caught_up().await
-                });
+                barrier::wait_for(
+                    &connection.shared,
+                    Some(CauseKind::Subscribers),
+                    async |shared| shared.node.pubsub.broker.caught_up().await,
+                );
             }
             _ => return false,
         }
@@ -351,7 +355,7 @@ pub(crate) fn waits_for_messages(
         is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
     if may_leave {
         let last = connection.shared.published.take();
-        barrier::wait_for(&connection.shared, CauseKind::Subscribers, async move |shared| {
+        barrier::wait_for(&connection.shared, Some(CauseKind::Subscribers), async move |shared| {
             shared.node.pubsub.broker.arrived(last).await
         });
     }

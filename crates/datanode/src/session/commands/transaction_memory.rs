@@ -19,7 +19,6 @@ use crate::session::barrier;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::routing::split::{self, SplitRequest};
-use crate::state::stats::CauseKind;
 
 /// For how long after an OOM reply the owners are asked, in milliseconds.
 const ASKING_MS: u64 = 10_000;
@@ -60,7 +59,7 @@ impl MemoryCheck {
         }
         let args = OwnedArgs::from_iter([CHECK_MEMORY.name.as_bytes(), key]);
         let answer = Rc::clone(self.answer.insert(Rc::default()));
-        barrier::wait_for(shared, CauseKind::Memory, async move |shared| {
+        barrier::wait_for(shared, None, async move |shared| {
             let head = RequestHead { spec: &CHECK_MEMORY, db, version: Version::Resp2 };
             let split = SplitRequest { head, args: args.as_args() };
             let outcome = split::run_parts(shared, &split, 0..1, &RefCell::default()).await;

@@ -17,7 +17,9 @@ use super::replies::ReplyIndex;
 use super::state::{ConnectionState, encode};
 use crate::durability::TicketWait;
 use crate::exec::accounting::RequestArgs;
+use crate::exec::latency::Execution;
 use crate::gated::{Executed, Hold, ReplyState, failure_error};
+use crate::state::stats::CauseKind;
 
 /// When no reply is held back for an acknowledgement any more, a connection keeps the buffers for such replies only if they take at
 /// most this many bytes.
@@ -49,8 +51,10 @@ struct HeldReply {
     /// The length of the request's excerpt in [`HeldReplies::excerpts`].
     excerpt_length: usize,
     spec: &'static Spec,
-    execution_nanos: Option<u64>,
+    execution: Execution,
     ran_ms: u64,
+    /// Whether the reply has also had to wait for its invalidations to reach the other nodes.
+    has_awaited_messages: bool,
     hold: Hold,
 }
 
@@ -59,7 +63,7 @@ struct HeldReply {
 pub(crate) struct HeldRequest<'a> {
     pub(crate) spec: &'static Spec,
     pub(crate) args: RequestArgs<'a>,
-    pub(crate) execution_nanos: Option<u64>,
+    pub(crate) execution: Execution,
     /// When the command ran, in milliseconds since boot.
     pub(crate) ran_ms: u64,
 }
@@ -105,7 +109,7 @@ impl ConnectionState {
         );
         let mut held = self.held.borrow_mut();
         let held = held.get_or_insert_default();
-        let HeldRequest { spec, args, execution_nanos, ran_ms } = request;
+        let HeldRequest { spec, args, execution, ran_ms } = request;
         let excerpt_start = held.excerpts.len();
         args.write_excerpt(&mut held.excerpts);
         held.queue.push_back(HeldReply {
@@ -113,8 +117,9 @@ impl ConnectionState {
             length: reply.len(),
             excerpt_length: held.excerpts.len() - excerpt_start,
             spec,
-            execution_nanos,
+            execution,
             ran_ms,
+            has_awaited_messages: false,
             hold: hold.clone(),
         });
         held.bytes.extend_from_slice(reply);
@@ -146,6 +151,7 @@ impl ConnectionState {
                     first.hold.last_message = number;
                     let channels = &self.node.pubsub.broker;
                     if number > 0 && channels.has_trackers() && !channels.has_arrived(number) {
+                        first.has_awaited_messages = true;
                         let channels = Arc::clone(channels);
                         held.arrival =
                             Some(Box::pin(async move { channels.arrived(number).await }));
@@ -160,13 +166,15 @@ impl ConnectionState {
                     replies.fill(first.reply_index, &encode(&error));
                 }
             }
-            if self.node.stats.delays.is_long(first.ran_ms, now_ms) {
+            if first.has_awaited_messages {
+                self.node.stats.delays.note(CauseKind::Subscribers, None, first.ran_ms);
+            } else if self.node.stats.delays.is_long(first.ran_ms, now_ms) {
                 let awaited = held.wait.awaited();
                 self.node.durability.note_wait(&first.hold.ticket, awaited, first.ran_ms);
             }
             if self.times.may_be_slow(now_ms) {
                 let args = RequestArgs::Excerpt(&held.excerpts[..first.excerpt_length]);
-                self.report_late_reply(first.reply_index, first.spec, args, first.execution_nanos);
+                self.report_late_reply(first.reply_index, first.spec, args, first.execution);
             }
             held.bytes.advance(first.length);
             held.excerpts.advance(first.excerpt_length);

@@ -13,12 +13,14 @@ use annulet_resp::Args;
 use super::replies::ReplyIndex;
 use super::state::ConnectionState;
 use crate::exec::accounting::{self, RequestArgs};
-use crate::exec::latency::{FinishedRequest, report_if_slow};
+use crate::exec::latency::{Execution, FinishedRequest, report_if_slow};
 use crate::node::Node;
 use crate::state::stats::CallReport;
 
-/// At most this many runs of a connection wait for a reply. Further runs count as finished at once.
+/// At most this many runs of a connection wait for a reply. Further runs count as finished at once, with too low a latency.
 const WAITING_RUNS_MAX: usize = 2048;
+/// A connection remembers this many times at which it has read requests that cannot start yet.
+const READS_MAX: usize = 256;
 /// A connection whose replies are all ready keeps the memory for this many runs.
 const KEPT_RUNS_MAX: usize = 16;
 
@@ -48,8 +50,10 @@ pub(crate) struct RequestTimes {
     pub(crate) batch_nanos: Cell<u64>,
     /// When the requests of the current batch were read.
     read_nanos: Cell<u64>,
-    /// The number of bytes at the start of the input that had arrived at `read_nanos`. Later bytes have no time yet.
+    /// The number of bytes at the start of the input that had arrived at `read_nanos`.
     timed_bytes: Cell<usize>,
+    /// For each later read, its time and the length of the input after it.
+    later_reads: RefCell<VecDeque<(u64, usize)>>,
     /// When the latest batch began in which a request was reported by itself.
     reported_batch_nanos: Cell<u64>,
     /// The runs that wait for a reply, the oldest first, each with the time at which it was read.
@@ -59,21 +63,62 @@ pub(crate) struct RequestTimes {
 }
 
 impl RequestTimes {
-    /// Begins a batch. Requests that an earlier batch has left in the input keep their time, unless the client makes them wait
-    /// because it `has_unread_replies`. `input_bytes` is the length of the input.
+    /// Gives the present time to the bytes of the input that have none yet. `input_bytes` is the length of the input. With `restarts`,
+    /// all bytes get the present time, because it is the client's own fault that they have waited.
     #[inline]
-    pub(crate) fn begin_batch(&self, input_bytes: usize, has_unread_replies: bool) {
-        self.batch_nanos.set(clock::boot_nanos());
-        if self.timed_bytes.get() == 0 || has_unread_replies {
-            self.read_nanos.set(self.batch_nanos.get());
-            self.timed_bytes.set(input_bytes);
+    pub(crate) fn note_input(&self, input_bytes: usize, restarts: bool) {
+        let now_nanos = clock::boot_nanos();
+        self.batch_nanos.set(now_nanos);
+        if restarts {
+            self.consume(usize::MAX);
         }
+        if self.timed_bytes.get() == 0 {
+            self.read_nanos.set(now_nanos);
+            self.timed_bytes.set(input_bytes);
+        } else if input_bytes > self.timed_bytes.get() {
+            self.note_later_read(now_nanos, input_bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn note_later_read(&self, now_nanos: u64, input_bytes: usize) {
+        let mut reads = self.later_reads.borrow_mut();
+        if reads.back().is_some_and(|(_, end)| *end >= input_bytes) {
+            return;
+        }
+        if reads.len() >= READS_MAX {
+            // The bytes of every other read get the time of the next one.
+            let mut is_kept = true;
+            reads.retain(|_| {
+                is_kept = !is_kept;
+                is_kept
+            });
+        }
+        reads.push_back((now_nanos, input_bytes));
     }
 
     /// Records that a batch has removed `bytes` from the input.
     #[inline]
     pub(crate) fn consume(&self, bytes: usize) {
         self.timed_bytes.set(self.timed_bytes.get().saturating_sub(bytes));
+        if !self.later_reads.borrow().is_empty() {
+            self.consume_later_reads(bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn consume_later_reads(&self, bytes: usize) {
+        let mut reads = self.later_reads.borrow_mut();
+        reads.iter_mut().for_each(|(_, end)| *end = end.saturating_sub(bytes));
+        while self.timed_bytes.get() == 0
+            && let Some((read_nanos, end)) = reads.pop_front()
+        {
+            self.read_nanos.set(read_nanos);
+            self.timed_bytes.set(end);
+        }
+        if reads.is_empty() {
+            *reads = VecDeque::new();
+        }
     }
 
     /// Leaves up to `nanos` of an intended wait out of the latency of the running barrier command, such as BLPOP.
@@ -82,7 +127,7 @@ impl RequestTimes {
             *read_nanos = read_nanos.saturating_add(nanos).min(clock::boot_nanos());
         }
         // The requests behind it are meant to wait too.
-        self.timed_bytes.set(0);
+        self.consume(usize::MAX);
     }
 
     /// Returns whether a reply that becomes ready at `now_ms` may be slow. This is only a quick filter.
@@ -140,7 +185,7 @@ impl ConnectionState {
                 spec,
                 args: RequestArgs::Parsed(args),
                 read_nanos: read_nanos.get(),
-                execution_nanos: None,
+                execution: Execution::Rejected,
                 count,
             };
             report_if_slow(&self.node, request);
@@ -214,10 +259,15 @@ impl ConnectionState {
         let stats = &self.node.stats;
         // If every call is timed, a fast request that has waited is reported by itself too.
         let is_due =
-            |nanos: &u64| nanos / 1000 >= stats.slow_micros_min() || stats.calls.measures_all();
-        if let Some(nanos) = report.execution_nanos().filter(is_due) {
+            |nanos: u64| nanos / 1000 >= stats.slow_micros_min() || stats.calls.measures_all();
+        if !report.is_rejected && is_due(report.timing.mean_nanos()) {
             self.times.reported_batch_nanos.set(self.times.batch_nanos.get());
-            self.report(spec, RequestArgs::Parsed(args), self.times.read_nanos.get(), Some(nanos));
+            self.report(
+                spec,
+                RequestArgs::Parsed(args),
+                self.times.read_nanos.get(),
+                Execution::of(report),
+            );
         }
     }
 
@@ -228,23 +278,16 @@ impl ConnectionState {
         index: ReplyIndex,
         spec: &Spec,
         args: RequestArgs<'_>,
-        execution_nanos: Option<u64>,
+        execution: Execution,
     ) {
         if let Some(read_nanos) = self.times.read_nanos_of(index) {
-            self.report(spec, args, read_nanos, execution_nanos);
+            self.report(spec, args, read_nanos, execution);
         }
     }
 
-    fn report(
-        &self,
-        spec: &Spec,
-        args: RequestArgs<'_>,
-        read_nanos: u64,
-        execution_nanos: Option<u64>,
-    ) {
+    fn report(&self, spec: &Spec, args: RequestArgs<'_>, read_nanos: u64, execution: Execution) {
         let client_id = self.client_id;
-        let request =
-            FinishedRequest { client_id, spec, args, read_nanos, execution_nanos, count: 1 };
+        let request = FinishedRequest { client_id, spec, args, read_nanos, execution, count: 1 };
         report_if_slow(&self.node, request);
     }
 }

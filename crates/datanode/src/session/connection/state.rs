@@ -28,6 +28,7 @@ use super::{Connection, routes};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::outcome_unknown;
+use crate::exec::latency::Execution;
 use crate::gated::{Executed, ReplyState};
 use crate::node::Node;
 use crate::peer::PeerLink;
@@ -391,7 +392,7 @@ impl ConnectionState {
             *reply_index,
             head.spec,
             RequestArgs::Encoded(request),
-            report.execution_nanos(),
+            Execution::of(report),
         );
     }
 
@@ -415,7 +416,7 @@ impl ConnectionState {
                 let request = HeldRequest {
                     spec,
                     args: RequestArgs::Encoded(&command.request),
-                    execution_nanos: report.execution_nanos(),
+                    execution: Execution::of(report),
                     ran_ms: clock::boot_millis(),
                 };
                 self.hold(command.reply_index, request, hold, reply);
@@ -538,7 +539,12 @@ impl ConnectionState {
         let report = CallReport { is_rejected: is_rejection(error), ..CallReport::default() };
         let reply = encode(error);
         self.record(spec, &report, &reply);
-        self.report_late_reply(reply_index, spec, RequestArgs::Encoded(request), None);
+        self.report_late_reply(
+            reply_index,
+            spec,
+            RequestArgs::Encoded(request),
+            Execution::Rejected,
+        );
         self.replies.borrow_mut().fill(reply_index, &reply);
     }
 }

@@ -6,6 +6,7 @@ use annulet_net::clock;
 
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::outcome_unknown;
+use crate::exec::latency::Execution;
 use crate::node::Node;
 use crate::peer::wire::forward::{ForwardResponse, ForwardResult};
 use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
@@ -117,7 +118,7 @@ impl ConnectionState {
                         sent.reply_index,
                         sent.spec,
                         args,
-                        report.execution_nanos(),
+                        Execution::of(&report),
                     );
                 }
                 if sent.is_measured

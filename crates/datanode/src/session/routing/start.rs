@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Flags, Mode, Run, Spec, TABLE, number};
+use annulet_commands::{Flags, Mode, Run, Spec};
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use super::{forward, near_cache};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{Call, NotRun};
+use crate::exec::latency::Execution;
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
@@ -149,9 +150,9 @@ fn held_request<'a>(
     report: &CallReport,
 ) -> HeldRequest<'a> {
     HeldRequest {
-        spec: TABLE[number(call.spec)],
+        spec: call.spec,
         args: RequestArgs::Parsed(call.args),
-        execution_nanos: report.execution_nanos(),
+        execution: Execution::of(report),
         ran_ms: shared.times.batch_nanos.get() / 1_000_000,
     }
 }

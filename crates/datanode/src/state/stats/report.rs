@@ -258,11 +258,6 @@ impl CallReport {
         self.timing.weight == 0 && !self.is_rejected && self.nested.is_none()
     }
 
-    /// Returns for how many nanoseconds the command has run, or 0 if that was not measured. Returns `None` if it was rejected.
-    pub(crate) fn execution_nanos(&self) -> Option<u64> {
-        (!self.is_rejected).then(|| self.timing.mean_nanos())
-    }
-
     /// Adds the report of another part of the same request.
     pub(crate) fn merge(&mut self, mut part: Self) {
         let weights = [self.timing.weight, part.timing.weight];

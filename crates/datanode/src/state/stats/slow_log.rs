@@ -36,7 +36,7 @@ struct SlowLogEntries {
     /// The number of entries added so far, which is the id of the next one.
     issued: u64,
     /// Entries, latest first, each with its cause if that is known.
-    latest: VecDeque<(SlowLogEntry, Option<Cause>)>,
+    latest: VecDeque<(SlowLogEntry, Option<LoggedCause>)>,
 }
 
 impl Default for SlowLog {
@@ -48,6 +48,14 @@ impl Default for SlowLog {
             entries: Mutex::default(),
         }
     }
+}
+
+/// Why a logged command was slow.
+#[derive(Debug, Clone)]
+pub(crate) struct LoggedCause {
+    pub(crate) cause: Cause,
+    /// Whether the command has waited for most of its time. SLOWLOG then shows the cause as an extra last argument.
+    pub(crate) has_waited: bool,
 }
 
 /// A slow command, before its client is known.
@@ -102,19 +110,15 @@ impl SlowLog {
         self.wait_logged_ms.swap(now_ms, Relaxed) != now_ms
     }
 
-    /// Adds a command that has just ended. `client` is the address and the name of its connection. If the command `has_waited` for most of
-    /// its time, a last word names the `cause`.
+    /// Adds a command that has just ended. `client` is the address and the name of its connection.
     pub(crate) fn add(
         &self,
         call: SlowCall,
         now_seconds: u64,
         client: (String, Vec<u8>),
-        cause: Option<Cause>,
-        has_waited: bool,
+        cause: Option<LoggedCause>,
     ) {
-        let SlowCall { micros, mut args } = call;
-        let waited_for = cause.as_ref().filter(|_| has_waited);
-        args.extend(waited_for.map(|cause| format!("(waited for {cause})").into_bytes()));
+        let SlowCall { micros, args } = call;
         let (client, mut client_name) = client;
         client_name.truncate(WORD_BYTES_MAX);
         let mut entries = self.entries.lock();
@@ -125,16 +129,21 @@ impl SlowLog {
         entries.latest.truncate(self.len_max.load(Relaxed));
     }
 
-    /// Returns the latest entries, latest first.
+    /// Returns the latest entries as SLOWLOG shows them, latest first.
     pub(crate) fn latest(&self, count_max: usize) -> Vec<SlowLogEntry> {
-        self.latest_with_causes(count_max).into_iter().map(|(entry, _)| entry).collect()
+        let with_cause = |(mut entry, cause): (SlowLogEntry, Option<LoggedCause>)| {
+            let cause = cause.filter(|it| it.has_waited);
+            entry.args.extend(cause.map(|it| format!("(waited for {})", it.cause).into_bytes()));
+            entry
+        };
+        self.latest_with_causes(count_max).into_iter().map(with_cause).collect()
     }
 
     /// Returns the latest entries, latest first, each with its cause if that is known.
     pub(crate) fn latest_with_causes(
         &self,
         count_max: usize,
-    ) -> Vec<(SlowLogEntry, Option<Cause>)> {
+    ) -> Vec<(SlowLogEntry, Option<LoggedCause>)> {
         self.entries.lock().latest.iter().take(count_max).cloned().collect()
     }
 
@@ -197,7 +206,6 @@ mod tests {
             5,
             ("10.0.0.1:5".to_owned(), Vec::new()),
             None,
-            false,
         );
     }
 
