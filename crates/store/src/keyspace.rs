@@ -26,7 +26,7 @@ use crate::primitives::{DbKind, UnixMillis};
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::guard::SlotData;
 use crate::slot::shared::SharedState;
-use crate::slot::{ServedCounts, SlotGuard, SlotOwnership};
+use crate::slot::{KeySampler, ServedCounts, SlotGuard, SlotOwnership};
 use crate::table::bucket::EntryTable;
 
 pub use compress::{CompressionGoal, CompressionResult, Compressor, looks_compressible};
@@ -117,6 +117,11 @@ impl<S> Keyspace<S> {
     /// Returns the key counts of the slots that the node serves. Locks no slot.
     pub fn served_counts(&self) -> ServedCounts<'_> {
         self.shared.key_counters.read()
+    }
+
+    /// Returns the sampler, which reports the uses of a few keys.
+    pub fn sampler(&self) -> &KeySampler {
+        &self.shared.sampler
     }
 
     /// Returns how many keys have expired in all slots. Takes no lock.

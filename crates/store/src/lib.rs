@@ -43,4 +43,5 @@ pub use slot::{
 };
 pub use slot::{DatabaseFlushed, KeySize, split_effects, translate_effects};
 pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
+pub use slot::{KeyEvent, KeySampler, KeyState, KeyUse, SAMPLED_KEY_BYTES_MAX};
 pub use table::DetachedEntries;

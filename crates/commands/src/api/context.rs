@@ -5,6 +5,7 @@ mod events;
 mod foreign;
 mod limits;
 mod nested;
+mod sampling;
 mod slot;
 mod spill;
 

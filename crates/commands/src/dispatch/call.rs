@@ -42,6 +42,9 @@ pub(super) fn call(
         run(cx, spec, args, reply)
     };
     cx.note_events(spec, args);
+    if outcome.is_ok() {
+        cx.report_sampled_keys(spec, args);
+    }
     // Redis has neither of these errors, so no script or transaction is prepared to go on after them.
     if outcome == Err(Error::NeedsOffload) {
         cx.nested()?.abort(Error::NeedsOffload);

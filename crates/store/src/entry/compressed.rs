@@ -21,9 +21,10 @@ const LEVEL: i32 = 3;
 const TIMING_INTERVAL: u64 = 16;
 
 /// Which keys of a kind of database the node may evict. Only their values may be compressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EvictableKeys {
     /// No key.
+    #[default]
     None,
     /// The keys that have a deadline.
     Volatile,

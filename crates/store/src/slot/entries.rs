@@ -1,5 +1,6 @@
 //! Reads and writes of the entries of one locked slot.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -46,6 +47,8 @@ pub(crate) struct WriteOutput {
     pub(crate) record: ColdBox<OpenRecord>,
     /// The plain copy of the compressed value that was read last.
     pub(crate) plain_copy: ColdBox<Vec<u8>>,
+    /// Whether a [sampled](super::sampling) key was looked up.
+    pub(crate) has_sampled_key: Cell<bool>,
 }
 
 impl Entries<'_> {
@@ -271,6 +274,9 @@ impl Entries<'_> {
     pub(crate) fn locate(&self, db: Db, key: &[u8]) -> KeyLocation {
         debug_assert_eq!(db.slot_of(key), self.slot, "a key of another slot");
         let hash = self.hash.of(self.slot, db, key);
+        if self.shared.sampler.wants(hash) {
+            self.output.has_sampled_key.set(true);
+        }
         KeyLocation { hash, bucket: self.tables.find(hash, db, key) }
     }
 

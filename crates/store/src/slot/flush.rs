@@ -16,6 +16,7 @@ impl Entries<'_> {
     /// slot: see [`flush_some`](Self::flush_some).
     pub fn flush(&mut self, db: Option<Db>) -> DetachedEntries {
         self.note_flush(db);
+        self.shared.sampler.note_flush(db);
         self.record(Effect::Flush { db });
         self.take_all(db)
     }
@@ -32,6 +33,7 @@ impl Entries<'_> {
         if self.len(db) == self.total_len() {
             return (self.flush(Some(db)), None);
         }
+        self.shared.sampler.note_flush(Some(db));
         let (number, table) = self.tables.at(position);
         let end = table.end();
         let mut entries = Vec::new();

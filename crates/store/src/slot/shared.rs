@@ -13,6 +13,7 @@ use crate::primitives::{Db, DbKind};
 use crate::slot::dump::DumpUsage;
 use crate::slot::expiry::EarliestDeadlines;
 use crate::slot::key_counters::KeyCounters;
+use crate::slot::sampling::KeySampler;
 
 /// Number of per-thread counters. With more threads, some share a counter.
 const PARTS: usize = 16;
@@ -36,6 +37,7 @@ pub(crate) struct SharedState {
     /// The part of `used` that unsharded databases take.
     pub(crate) unsharded_used: MemoryCounter,
     pub(crate) key_counters: KeyCounters,
+    pub(crate) sampler: KeySampler,
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
     pub(crate) earliest_deadlines: EarliestDeadlines,

@@ -1,0 +1,46 @@
+//! Reports the keys of a command to the [`KeySampler`](annulet_store::KeySampler).
+
+use annulet_catalogue::Flags;
+use annulet_resp::Args;
+use annulet_store::{Entries, KeyUse};
+
+use super::Context;
+use crate::api::spec::Spec;
+
+impl Context<'_> {
+    /// Reports the sampled keys of a command that has just run. A script or a transaction reports each of its commands instead.
+    #[inline(always)]
+    pub fn report_sampled_keys(&self, spec: &Spec, args: Args<'_>) {
+        // The common case has one slot, and needs no loop.
+        if !matches!(&self.locked[..], [only] if !only.has_sampled_key()) {
+            self.report_keys(spec, args);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn report_keys(&self, spec: &Spec, args: Args<'_>) {
+        if spec.runs_other_commands() || !self.locked.iter().any(Entries::has_sampled_key) {
+            return;
+        }
+        let usage = match spec.is_write() {
+            true if spec.flags.contains(Flags::DELETE) => KeyUse::Removal,
+            true => KeyUse::Write,
+            false => KeyUse::Read,
+        };
+        for key in spec.keys.positions(args).map(|position| args.at(position)) {
+            let entries = match &self.locked[..] {
+                [only] => only,
+                many => {
+                    let found = many.binary_search_by_key(&self.db.slot_of(key), Entries::slot);
+                    let Ok(index) = found else { continue };
+                    &many[index]
+                }
+            };
+            if entries.has_sampled_key() {
+                entries.report_sampled(self.now, self.db, key, usage);
+            }
+        }
+        self.locked.iter().for_each(Entries::clear_sampled_key);
+    }
+}
