@@ -124,6 +124,7 @@
 //! [`View::apply`]: view::View::apply
 
 pub mod activity;
+pub mod analysis;
 pub mod coordinator;
 pub mod gate;
 pub mod message;

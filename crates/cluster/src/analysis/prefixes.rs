@@ -1,0 +1,301 @@
+//! Groups sampled keys by their prefixes, such as `user:*:profile`.
+//!
+//! A key is read as a sequence of tokens, each of which is a word or one punctuation mark. A token stays in the prefix if many keys
+//! have it in that place. Otherwise it becomes `*`. So ids and the names of people disappear without a rule for their format.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::MissReason;
+
+/// A token is shown only if this many different keys have it, because a key may contain personal data.
+const KEYS_MIN: usize = 10;
+/// A token is shown only if its keys have this share of the keys, memory, reads or misses of their database.
+const SHARE_MIN: f64 = 0.01;
+/// A node reports at most this many prefixes.
+const PREFIXES_MAX: usize = 64;
+/// Words of job queues that are shown although few keys have them. They are no personal data, and one such key may be large.
+const QUEUE_WORDS: &str = "active bull cache celery completed database default delayed events failed laravel \
+                           notify queue queues reserved retry schedule wait";
+
+/// One observation of a key, which stands for `weight` similar ones.
+#[derive(Debug, Clone)]
+pub struct KeySample {
+    /// The number of the key's database.
+    pub db: u8,
+    /// A hash of the whole key.
+    pub hash: u64,
+    /// The key, or its beginning and then a byte that is not ASCII.
+    pub key: Box<[u8]>,
+    /// The number of keys, reads or misses for which the sample stands.
+    pub weight: f64,
+    /// What was observed.
+    pub observation: Observation,
+}
+
+/// What a [`KeySample`] says about its key.
+#[derive(Debug, Clone, Copy)]
+pub enum Observation {
+    /// The key exists.
+    Stored {
+        /// The reply of MEMORY USAGE.
+        bytes: u64,
+        /// Whether the key has a deadline.
+        has_ttl: bool,
+    },
+    /// A command has read the key.
+    Read {
+        /// The share of the command's lookups that were hits.
+        hit_ratio: f32,
+    },
+    /// A read has missed the key.
+    Miss(MissReason),
+}
+
+/// Estimates for a group of keys. Those of several groups or nodes can be added.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct PrefixCounts {
+    pub(super) keys: f64,
+    pub(super) keys_without_ttl: f64,
+    pub(super) bytes: f64,
+    pub(super) reads: f64,
+    pub(super) hits: f64,
+    /// By [`MissReason`].
+    pub(super) misses: [f64; 4],
+    /// The number of samples on which `reads` and `hits` rest.
+    pub(super) read_samples: f64,
+    /// The number of samples on which `misses` rest.
+    pub(super) miss_samples: f64,
+}
+
+impl PrefixCounts {
+    fn of(samples: &[Suffix<'_>]) -> Self {
+        let mut sum = Self::default();
+        for &(&KeySample { weight, observation, .. }, _) in samples {
+            match observation {
+                Observation::Stored { bytes, has_ttl } => {
+                    sum.keys += weight;
+                    sum.keys_without_ttl += if has_ttl { 0.0 } else { weight };
+                    sum.bytes += weight * bytes as f64;
+                }
+                Observation::Read { hit_ratio } => {
+                    sum.reads += weight;
+                    sum.hits += weight * f64::from(hit_ratio);
+                    sum.read_samples += 1.0;
+                }
+                Observation::Miss(reason) => {
+                    sum.misses[reason as usize] += weight;
+                    sum.miss_samples += 1.0;
+                }
+            }
+        }
+        sum
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        self.keys += other.keys;
+        self.keys_without_ttl += other.keys_without_ttl;
+        self.bytes += other.bytes;
+        self.reads += other.reads;
+        self.hits += other.hits;
+        self.misses.iter_mut().zip(other.misses).for_each(|(sum, misses)| *sum += misses);
+        self.read_samples += other.read_samples;
+        self.miss_samples += other.miss_samples;
+    }
+
+    /// Returns the largest share that this group has of the keys, memory, reads or misses of `whole`.
+    fn importance(&self, whole: &Self) -> f64 {
+        let measures = |it: &Self| [it.keys, it.bytes, it.reads, it.misses.iter().sum()];
+        let pairs = measures(self).into_iter().zip(measures(whole));
+        pairs
+            .filter(|(_, whole)| *whole > 0.0)
+            .map(|(part, whole)| part / whole)
+            .fold(0.0, f64::max)
+    }
+}
+
+/// The database and the text of a prefix. `None` stands for all keys that have no row of their own.
+pub type PrefixName = Option<(u8, String)>;
+
+/// A sample, and the part of its key that has not been grouped yet.
+type Suffix<'s> = (&'s KeySample, &'s [u8]);
+
+/// Groups samples by prefix. Returns a limited number of rows, however many prefixes there are.
+pub fn group_by_prefix(samples: &[KeySample]) -> Vec<(PrefixName, PrefixCounts)> {
+    let mut databases = BTreeMap::<u8, Vec<Suffix<'_>>>::new();
+    samples.iter().for_each(|it| databases.entry(it.db).or_default().push((it, &it.key)));
+    let mut rows = BTreeMap::<PrefixName, PrefixCounts>::new();
+    for (db, samples) in databases {
+        let whole = PrefixCounts::of(&samples);
+        let mut groups = vec![(String::new(), samples)];
+        while let Some((prefix, samples)) = groups.pop() {
+            let (ended, longer): (Vec<_>, Vec<_>) =
+                samples.into_iter().partition(|(_, rest)| rest.is_empty());
+            groups.extend(split(&prefix, longer, &whole));
+            if !ended.is_empty() {
+                rows.entry(Some((db, prefix))).or_default().add(&PrefixCounts::of(&ended));
+            }
+        }
+    }
+    keep_most_important(rows, PREFIXES_MAX)
+}
+
+/// Keeps `count` rows, and adds all others to the row without a name. Returns the most memory first, and that row last.
+pub(super) fn keep_most_important(
+    mut rows: BTreeMap<PrefixName, PrefixCounts>,
+    count: usize,
+) -> Vec<(PrefixName, PrefixCounts)> {
+    let mut whole = PrefixCounts::default();
+    rows.values().for_each(|counts| whole.add(counts));
+    let mut others = rows.remove(&None);
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by(|(_, a), (_, b)| b.importance(&whole).total_cmp(&a.importance(&whole)));
+    for (_, counts) in rows.split_off(count.min(rows.len())) {
+        others.get_or_insert_default().add(&counts);
+    }
+    rows.sort_by(|(_, a), (_, b)| b.bytes.total_cmp(&a.bytes));
+    rows.extend(others.map(|counts| (None, counts)));
+    rows
+}
+
+/// Divides the samples of `prefix` by their next token. Returns each group with its longer prefix.
+fn split<'s>(
+    prefix: &str,
+    samples: Vec<Suffix<'s>>,
+    whole: &PrefixCounts,
+) -> Vec<(String, Vec<Suffix<'s>>)> {
+    let count = samples.len();
+    let mut by_token = BTreeMap::<&[u8], Vec<Suffix<'s>>>::new();
+    for (sample, rest) in samples {
+        let (token, rest) = rest.split_at(token_length(rest));
+        by_token.entry(token).or_default().push((sample, rest));
+    }
+    // The prefix up to its last `*`, if only punctuation follows. A further `*` is merged with that one, as in a UUID.
+    let merged = prefix.trim_end_matches(|it: char| it != '*' && !it.is_ascii_alphanumeric());
+    let merged = merged.ends_with('*').then_some(merged);
+    // A word after `*` and a space or a hyphen is probably a part of some free text, such as a search term.
+    let is_in_text = merged.is_some() && prefix.ends_with([' ', '-', '+', '%']);
+    let mut groups = Vec::new();
+    let mut others = Vec::new();
+    for (token, samples) in by_token {
+        // A number is an id, unless most keys have it, like the version in `:1:`.
+        let is_id = token.iter().any(u8::is_ascii_digit) && 2 * samples.len() <= count;
+        if !is_id
+            && !is_in_text
+            && may_show(token, &samples)
+            && PrefixCounts::of(&samples).importance(whole) >= SHARE_MIN
+        {
+            groups.push((format!("{prefix}{}", String::from_utf8_lossy(token)), samples));
+        } else {
+            others.extend(samples);
+        }
+    }
+    if !others.is_empty() {
+        groups.push((merged.map_or_else(|| format!("{prefix}*"), str::to_owned), others));
+    }
+    groups
+}
+
+/// Returns the length of the token at the start of `rest`, which must not be empty. An e-mail address is one token.
+fn token_length(rest: &[u8]) -> usize {
+    let run = |ends: fn(&u8) -> bool| rest.iter().position(ends).unwrap_or(rest.len());
+    let address = run(|it| it.is_ascii_punctuation() && !b"@.-_+%".contains(it));
+    if rest[..address].contains(&b'@') {
+        return address;
+    }
+    run(|it| it.is_ascii_punctuation() || *it == b' ').max(1)
+}
+
+/// Returns whether a token is printable, and unlikely to be personal data.
+fn may_show(token: &[u8], samples: &[Suffix<'_>]) -> bool {
+    if let [mark] = token
+        && (mark.is_ascii_punctuation() || *mark == b' ')
+    {
+        return *mark != b'*';
+    }
+    let mut keys = BTreeSet::new();
+    token.iter().all(u8::is_ascii_alphanumeric)
+        && (samples.iter().any(|(it, _)| keys.insert(it.hash) && keys.len() >= KEYS_MIN)
+            || QUEUE_WORDS.split(' ').any(|word| word.as_bytes() == token))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::hash::{DefaultHasher, Hash, Hasher};
+
+    use super::*;
+
+    fn hash(value: impl Hash) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        value.hash(&mut hasher);
+        hasher.finish()
+    }
+
+    pub(crate) fn stored(key: &str, bytes: u64) -> KeySample {
+        let observation = Observation::Stored { bytes, has_ttl: false };
+        KeySample { db: 0, hash: hash(key), key: key.as_bytes().into(), weight: 1.0, observation }
+    }
+
+    /// Returns the sorted prefixes of 200 keys for each pattern. `#` becomes a number, `%` an MD5 sum and `~` a name. A pattern
+    /// without these is one large key.
+    fn prefixes(patterns: &[&str]) -> Vec<String> {
+        let mut samples = Vec::new();
+        for pattern in patterns {
+            let count = if pattern.contains(['#', '%', '~']) { 200 } else { 1 };
+            samples.extend((0..count).map(|number| {
+                let md5 = format!("{:016x}{:016x}", hash((pattern, number)), hash(number));
+                let name = md5.replace(|it: char| it.is_ascii_digit(), "");
+                let key = pattern.replace('#', &number.to_string()).replace('%', &md5);
+                stored(&key.replace('~', &name), 20_000 / count)
+            }));
+        }
+        let rows = group_by_prefix(&samples).into_iter().filter_map(|(name, _)| Some(name?.1));
+        Vec::from_iter(BTreeSet::from_iter(rows))
+    }
+
+    #[test]
+    fn django() {
+        let keys = [
+            ":1:django.contrib.sessions.cache%",
+            ":1:template.cache.sidebar.%",
+            ":1:views.decorators.cache.cache_page..GET.%.%.en-us.UTC",
+        ];
+        let expected = [
+            ":1:django.contrib.sessions.*",
+            ":1:template.cache.sidebar.*",
+            ":1:views.decorators.cache.cache_page..GET.*.en-us.UTC",
+        ];
+        assert_eq!(prefixes(&keys), expected);
+    }
+
+    #[test]
+    fn laravel() {
+        let cache = "laravel_database_laravel_cache_";
+        let keys =
+            [&format!("{cache}:%AbCdEfGh"), &format!("{cache}:user:#"), "queues:default:reserved"];
+        let expected = [&format!("{cache}:*"), &format!("{cache}:user:*"), keys[2]];
+        assert_eq!(prefixes(&keys), expected);
+    }
+
+    #[test]
+    fn bullmq() {
+        let keys = ["bull:emails:#", "bull:emails:#:logs", "bull:emails:wait"];
+        assert_eq!(prefixes(&keys), ["bull:emails:*", "bull:emails:*:logs", "bull:emails:wait"]);
+    }
+
+    #[test]
+    fn personal_data_is_not_shown() {
+        let keys = ["cart:alice", "inbox:bob.smith@example.com:#", "{user:~}:name", "id:%-#-~"];
+        assert_eq!(prefixes(&keys), ["*", "id:*", "inbox:*", "{user:*}:name"]);
+    }
+
+    #[test]
+    fn the_number_of_rows_is_limited() {
+        let word = |number: u32| number.to_string().bytes().map(|it| char::from(it + 49)).collect();
+        let keys = (0..9000).map(|it| [word(it % 90), it.to_string()].join(":"));
+        let rows = group_by_prefix(&Vec::from_iter(keys.map(|key| stored(&key, 100))));
+        assert_eq!(rows.len(), PREFIXES_MAX + 1);
+        assert_eq!(rows.iter().map(|(_, counts)| counts.keys).sum::<f64>(), 9000.0);
+    }
+}
