@@ -11,6 +11,7 @@
 //! take (decision 0045).
 
 pub(crate) mod access_reports;
+pub(crate) mod analysis;
 mod background;
 pub(crate) mod capacity;
 pub(crate) mod compression;
@@ -40,6 +41,7 @@ use annulet_store::{Db, DbKind, DetachedEntries, Evictor};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::analysis::CacheAnalysis;
 use self::compression::Compression;
 use self::expiry::ExpiredSearch;
 use self::resident::ResidentMemory;
@@ -117,6 +119,7 @@ pub(crate) struct Memory {
     pub(crate) spill: Option<Box<Spill>>,
     /// The last measurement of unevictable keys, for heartbeats.
     pub(crate) unevictable: Mutex<UnevictableMemory>,
+    pub(crate) analysis: CacheAnalysis,
     settings: Arc<NodeSettings>,
     topology: Arc<LocalTopology>,
     slots: Arc<LocalSlots>,
@@ -217,6 +220,7 @@ impl Memory {
             has_command_hooks: spill.is_some() || config.compress_eagerly,
             spill: spill.map(Box::new),
             unevictable: Mutex::default(),
+            analysis: CacheAnalysis::default(),
             settings,
             topology,
             slots,

@@ -212,7 +212,7 @@ impl<'n> Invocation<'n> {
         };
         self.report.timing = node.stats.calls.stop_timer(spec, call.args, began);
         if began != 0 {
-            self.sample_slot(call, reply.bytes_since(start), began);
+            self.sample_slot(call, context, reply.bytes_since(start), began);
         }
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
@@ -239,6 +239,7 @@ impl<'n> Invocation<'n> {
             }
             reply.error(&error);
         }
+        context.report_sampled_keys(spec, call.args);
         if !is_write || spec.runs_other_commands() {
             node.stats.count_lookups(context.hits(), context.misses());
             self.report.lookups = Lookups::new(context.hits(), context.misses());
@@ -329,9 +330,16 @@ impl<'n> Invocation<'n> {
         outcome
     }
 
-    /// Counts a timed call towards the load of its slot, and towards the hot keys. Of several keys, a random one is counted.
+    /// Counts a timed call towards the load of its slot, the hot keys and the hit ratio of its prefix. Of several keys, a random one
+    /// is counted.
     #[cold]
-    fn sample_slot(&self, call: &Call<'_>, reply_bytes: usize, began_nanos: u64) {
+    fn sample_slot(
+        &self,
+        call: &Call<'_>,
+        context: &Context<'_>,
+        reply_bytes: usize,
+        began_nanos: u64,
+    ) {
         let stats = &self.node.stats;
         let mut keys = call.keys();
         // The microseconds of the clock serve as a random number.
@@ -341,6 +349,11 @@ impl<'n> Invocation<'n> {
             stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
             if let Some(key) = key {
                 stats.sample_key(slot, call.db, key, self.report.timing.weight, began_nanos);
+                if !call.spec.is_write() || call.spec.runs_other_commands() {
+                    let lookups = (context.hits(), context.misses());
+                    let calls = self.report.timing.weight;
+                    self.node.memory.analysis.sample_read(call.db, key, lookups, calls);
+                }
             }
         }
     }

@@ -132,6 +132,8 @@ pub(crate) fn renew(node: &Node, id: ReadLeaseId, hits: u32) -> bool {
             if is_lfu { hits.min(ACCESSES_MAX) as u16 } else { 1 },
         );
         node.stats.sample_key(key.slot, db, &key.name, hits.into(), clock::monotonic_nanos());
+        let lookups = if guard.entries().contains(now, db, &key.name) { (1, 0) } else { (0, 1) };
+        node.memory.analysis.sample_read(db, &key.name, lookups, hits.into());
     }
     // The reply need not pass the gate: the value has passed it with the grant, and has not changed since.
     may_lease(node, &guard, &key, now) && leases.with(|table, now_ms| table.renew(now_ms, id))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_cluster::message::{Load, UnevictableMemory};
 use annulet_cluster::sharding::Sharding;
 use annulet_net::task;
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 use annulet_store::Db;
 
 use super::Memory;
@@ -25,12 +25,23 @@ pub(crate) struct OwnedSlotTotals {
     /// `bytes`, and the memory that the spilled values would take.
     pub(crate) content_bytes: u64,
     pub(crate) unevictable: UnevictableMemory,
+    pub(crate) sharded: ShardedBytes,
     /// The served slots that are far larger than the others.
     pub(crate) oversized_slots: Vec<Slot>,
     /// The databases that have keys in their other mode, although no switch has hidden them.
     pub(crate) hidden_databases: BTreeSet<u8>,
     /// By owner: the bytes of the slots of which this node is a replica.
     pub(crate) replica_bytes: BTreeMap<NodeRef, u64>,
+}
+
+/// The memory of the served slots that hold no unsharded database.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ShardedBytes {
+    pub(super) used: u64,
+    /// How many more bytes the slots would take if no value were compressed.
+    pub(super) saved: u64,
+    /// The part of `used` that cannot be evicted.
+    pub(super) unevictable: u64,
 }
 
 impl Memory {
@@ -53,6 +64,7 @@ impl Memory {
         };
         let unexpected: Vec<Db> =
             Db::all().filter(is_open_and_unswitched).map(Db::in_other_mode).collect();
+        let database_slots: SlotSet = Db::all().filter_map(Db::slot).collect();
         // In a large cluster most slots have nothing to count, and locking them would cost more than all the rest.
         for slot in Slot::all().filter(|&slot| !self.topology.is_remote(slot) || is_replica(slot)) {
             if slot.index() % SLOTS_PER_STEP == 0 {
@@ -69,6 +81,11 @@ impl Memory {
                 served.content_bytes += figures.content_bytes;
                 content_sizes.push((slot, figures.content_bytes));
                 let size = capacity.slot_size(slot, &figures);
+                if !database_slots.contains(slot) {
+                    served.sharded.used += figures.bytes;
+                    served.sharded.saved += figures.saved_bytes;
+                    served.sharded.unevictable += size.bytes;
+                }
                 sizes.extend((size.total_bytes() > 0).then_some(size));
             } else if let Some(owner) = view.owner(slot).filter(|_| is_replica(slot)) {
                 *served.replica_bytes.entry(owner.clone()).or_default() += figures.bytes;

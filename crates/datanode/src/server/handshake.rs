@@ -18,7 +18,7 @@ use bytes::{Buf, BytesMut};
 
 use super::start::next_connection;
 use crate::node::Node;
-use crate::peer::activity::answer_activity;
+use crate::peer::activity::{answer_activity, answer_analysis};
 use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
 use crate::peer::wire::{LinkPurpose, PeerGreeting};
@@ -169,7 +169,7 @@ impl Drop for InboundGuard {
 
 /// Answers probes until the caller names its purpose; `None` when it closes the connection instead.
 async fn greet(
-    node: &Node,
+    node: &Arc<Node>,
     acceptor: &TlsAcceptor,
     stream: TcpStream,
     caller: IpAddr,
@@ -189,7 +189,7 @@ async fn greet(
 }
 
 async fn greeting(
-    node: &Node,
+    node: &Arc<Node>,
     acceptor: &TlsAcceptor,
     stream: TcpStream,
 ) -> Result<Option<(Socket, PeerGreeting)>, PeerPortError> {
@@ -208,7 +208,12 @@ async fn greeting(
                     joined(node).await;
                 }
                 let args = parser.args(&socket.input);
-                let answered = answer(node, &mut handshake, args, &mut socket.output);
+                let answered = if args.name() == b"ANALYSIS" && handshake.is_authenticated() {
+                    answer_analysis(node, &mut socket.output).await;
+                    Ok(None)
+                } else {
+                    answer(node, &mut handshake, args, &mut socket.output)
+                };
                 socket.input.advance(length);
                 socket.write_ready()?;
                 if let Some(greeting) = answered? {

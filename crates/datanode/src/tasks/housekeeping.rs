@@ -12,6 +12,7 @@ use annulet_ring::Slot;
 use annulet_store::{DetachedEntries, UnixMillis};
 
 use crate::memory::access_reports::AccessReporter;
+use crate::memory::analysis::AnalysisDriver;
 use crate::memory::database_sizes;
 use crate::memory::largest_keys::LargestKeyScanner;
 use crate::node::Node;
@@ -70,6 +71,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut last_seen_ms = BTreeMap::new();
     let mut access_reporter = AccessReporter::default();
     let mut largest_keys = LargestKeyScanner::default();
+    let mut analysis = AnalysisDriver::default();
     let mut workload_window = WorkloadWindow::begin(&node);
     loop {
         tokio::select! {
@@ -97,6 +99,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         stale_replicas::drop_unneeded(&node);
         access_reporter.step(&node.memory);
         largest_keys.step(&node.memory, clock::boot_millis());
+        analysis.step(&node.memory);
         workload_window.end_if_due(&node);
         round += 1;
         // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.
@@ -267,6 +270,7 @@ fn measure(node: &Node) {
     };
     *node.stats.oversized_slots.lock() = served.oversized_slots;
     *node.durability.replica.bytes_by_owner.lock() = served.replica_bytes;
+    *node.memory.analysis.sharded_bytes.lock() = served.sharded;
     *node.memory.unevictable.lock() = served.unevictable;
     node.stats.used_bytes_peak.fetch_max(node.memory.used_bytes(), Relaxed);
 }

@@ -15,6 +15,7 @@ const FOLDER_ORDERS: &[(&str, &str)] = &[
     ),
     ("tasks", "control drain|migration|mode_switch|persistence|replication"),
     ("peer", "server forwarded requests link"),
+    ("memory", "analysis spill"),
     ("durability", "replica|replication gate|log_queue positions"),
     ("state", "migration|network|slots lifecycle clients stats topology"),
 ];

@@ -31,6 +31,7 @@ fn databases(snapshot: &MetricsSnapshot) -> impl Iterator<Item = (String, KeyCou
 pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     write_instance(snapshot, exposition);
     write_hot_keys(snapshot, exposition);
+    write_forecast(snapshot, exposition);
     let mut write_keys = |name, help, count: fn(KeyCounts) -> u64| {
         exposition.family(name, Kind::Gauge, help);
         for (db, database) in databases(snapshot) {
@@ -61,6 +62,26 @@ fn write_hot_keys(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
             ("key", if shows_names { &key.key } else { "" }),
         ];
         exposition.sample(name, &labels, key.commands_per_second as f64);
+    }
+}
+
+/// Appends the recent reads of this node, and how many of them would hit in clusters of other sizes. An unknown number is NaN, so that
+/// a sum over the nodes is unknown too.
+fn write_forecast(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
+    let forecast = snapshot.node.memory.analysis.forecast.lock().clone();
+    let name = "annulet_forecast_reads";
+    exposition.family(name, Kind::Gauge, "Recent lookups, whose weight halves each hour");
+    exposition.sample(name, &[], forecast.reads);
+    let name = "annulet_forecast_hits";
+    let help = "How many of those lookups would hit in a cluster of this size; NaN if unknown";
+    exposition.family(name, Kind::Gauge, help);
+    for (size, hits) in [
+        ("present", Some(forecast.hits)),
+        ("one_node_less", forecast.hits_with_nodes(-1)),
+        ("one_node_more", forecast.hits_with_nodes(1)),
+        ("twice_the_memory", forecast.hits_with_twice_the_memory()),
+    ] {
+        exposition.sample(name, &[("size", size)], hits.unwrap_or(f64::NAN));
     }
 }
 

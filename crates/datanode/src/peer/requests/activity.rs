@@ -1,13 +1,16 @@
 //! Answers `ACTIVITY`, the query with which the dashboard gets the counters, hot slots, slow commands and largest keys of this node.
+//! Also answers `ANALYSIS`, the query of `annulet analyze`.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::activity::{Activity, SlowCommand};
 use annulet_commands::SlowLogEntry;
-use annulet_net::{clock, process};
-use annulet_resp::{Args, OwnedArgs, Reply, Version};
+use annulet_net::{clock, process, task};
+use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
+use crate::memory::analysis;
 use crate::node::Node;
 use crate::state::stats::LoggedCause;
 
@@ -48,6 +51,20 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
             .collect(),
     };
     Reply::new(out, Version::Resp2).bulk(&activity.to_json());
+}
+
+/// Appends the answer to `ANALYSIS`, which is a [`NodeAnalysis`](annulet_cluster::analysis::NodeAnalysis) as JSON. The work is done on
+/// another thread, because it locks slots.
+pub(crate) async fn answer_analysis(node: &Arc<Node>, out: &mut BytesMut) {
+    let node = Arc::clone(node);
+    let report = task::blocking(move || {
+        node.slots.has_keyspace().then(|| analysis::report(&node.memory).to_json())
+    });
+    let mut reply = Reply::new(out, Version::Resp2);
+    match report.await {
+        Ok(Some(json)) => reply.bulk(&json),
+        _ => reply.error(&Error::Other("ERR this node has not joined a cluster".to_owned())),
+    }
 }
 
 fn without_values((entry, cause): &(SlowLogEntry, Option<LoggedCause>)) -> SlowCommand {

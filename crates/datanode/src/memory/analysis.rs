@@ -1,0 +1,213 @@
+//! This node's part of `annulet analyze`. It rests on three samples, each of which has a limited size (decision 0103).
+//!
+//! - The store reports all uses of a few keys. The housekeeping thread feeds them to the [`Forecaster`], which finds the reason for
+//!   each miss and forecasts the hit ratio.
+//! - The reads that are timed anyway give the hit ratio of each prefix. Unlike the first sample, they include the hot keys.
+//! - For each report, some [stored keys](stored_keys) are drawn. They give the memory of each prefix.
+//!
+//! Keys are grouped into prefixes only for a report, so nothing is stored for each prefix.
+
+mod forecaster;
+mod reservoir;
+mod simulation;
+mod stored_keys;
+#[cfg(test)]
+mod tests;
+
+use std::hash::BuildHasher;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_cluster::analysis::{
+    ForecastGap, KeySample, NodeAnalysis, NodeForecast, Observation, SIZES, group_by_prefix,
+};
+use annulet_net::clock;
+use annulet_ring::{ShardedDatabases, SlotSet};
+use annulet_store::{Db, DbKind, EvictableKeys, SAMPLED_KEY_BYTES_MAX};
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
+
+use self::forecaster::{CacheRoom, Forecaster, Round};
+use self::reservoir::Reservoir;
+use super::totals::ShardedBytes;
+use super::{EvictionPolicy, Memory};
+
+/// The forecast begins anew when the node has gained or lost 1/16 of its slots. Load balancing moves fewer.
+const CHANGED_SLOTS_SHARE: usize = 16;
+/// At most one in this many reads is kept as a sample, because that allocates memory on a worker.
+const READS_PER_SAMPLE_MIN: f64 = 256.0;
+
+/// The samples and the latest forecast of a node.
+pub(crate) struct CacheAnalysis {
+    forecaster: Mutex<Forecaster>,
+    reads: Mutex<Reservoir>,
+    /// The result of the latest round. It has its own lock, so that the metrics do not wait for a round.
+    pub(crate) forecast: Mutex<NodeForecast>,
+    /// The latest measurement of the node's own sharded keys.
+    pub(crate) sharded_bytes: Mutex<ShardedBytes>,
+}
+
+impl Default for CacheAnalysis {
+    fn default() -> Self {
+        Self {
+            forecaster: Mutex::new(Forecaster::new(ForecastGap::Started, clock::unix_millis())),
+            reads: Mutex::new(Reservoir::with_threshold(READS_PER_SAMPLE_MIN)),
+            forecast: Mutex::default(),
+            sharded_bytes: Mutex::default(),
+        }
+    }
+}
+
+impl CacheAnalysis {
+    /// Counts `calls` reads of a key, each with these hits and misses. The sample is dropped if another thread holds the lock.
+    pub(crate) fn sample_read(&self, db: Db, key: &[u8], (hits, misses): (u32, u32), calls: u64) {
+        let lookups = f64::from(hits) + f64::from(misses);
+        if lookups > 0.0
+            && let Some(mut reads) = self.reads.try_lock()
+        {
+            let read = || Observation::Read { hit_ratio: (f64::from(hits) / lookups) as f32 };
+            reads.offer(lookups * calls as f64, |weight| key_sample(db, key, weight, read()));
+        }
+    }
+}
+
+fn key_sample(db: Db, key: &[u8], weight: f64, observation: Observation) -> KeySample {
+    let (kept, rest) = key.split_at(key.len().min(SAMPLED_KEY_BYTES_MAX));
+    let cut: &[u8] = if rest.is_empty() { b"" } else { b"\xff" };
+    let hash = FixedState::default().hash_one(kept);
+    KeySample { db: db.number(), hash, key: [kept, cut].concat().into(), weight, observation }
+}
+
+/// Returns this node's answer to `ANALYSIS`. Locks slots and takes some dozen milliseconds, so it needs a thread that may block.
+pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
+    let analysis = &memory.analysis;
+    let (mut samples, key_bytes) = stored_keys::draw(memory);
+    samples.extend_from_slice(&analysis.reads.lock().samples);
+    let forecaster = analysis.forecaster.lock();
+    samples.extend_from_slice(&forecaster.misses().samples);
+    let report = NodeAnalysis {
+        forecast: analysis.forecast.lock().clone(),
+        memory_bytes_max: memory.configured_max(),
+        key_bytes,
+        has_compressed: memory.compression.state.values() > 0,
+        has_evicted: forecaster.has_evicted(),
+        prefixes: Vec::new(),
+    };
+    drop(forecaster);
+    NodeAnalysis { prefixes: group_by_prefix(&samples), ..report }
+}
+
+/// The settings under which earlier reads say nothing about later ones: `maxmemory`, the policy, the replicas and the sharding.
+type CacheSettings = (u64, EvictionPolicy, usize, ShardedDatabases);
+
+/// Feeds the forecaster in each round of the housekeeping, and lets it begin anew when the node has changed.
+#[derive(Default)]
+pub(crate) struct AnalysisDriver {
+    /// The node's hits, misses and evictions at the previous round.
+    counted: [u64; 3],
+    /// The settings since the forecaster began; `None` before the first round.
+    settings: Option<CacheSettings>,
+    /// The node's slots when the forecaster began.
+    slots: SlotSet,
+    /// The sum of the epochs at which the slots had last begun empty.
+    reset_epoch_sum: u64,
+    /// Whether the node has had any read.
+    has_reads: bool,
+}
+
+impl AnalysisDriver {
+    /// Takes the events and counts since the previous round, and publishes a new forecast.
+    pub(crate) fn step(&mut self, memory: &Memory) {
+        let now_ms = clock::unix_millis();
+        let view = memory.topology.view();
+        let summary = memory.topology.summary(&view);
+        let me = memory.topology.me();
+        let slots = summary.owner(&me).map(|it| it.slots.clone()).unwrap_or_default();
+        let replicas = view.policy().replicas;
+        let policy = memory.policy(DbKind::Sharded);
+        let settings =
+            (memory.configured_max(), policy, replicas, memory.commands.databases.sharded());
+
+        let mut forecaster = memory.analysis.forecaster.lock();
+        let (events, flushed) =
+            memory.slots.keyspace().sampler().end_round(forecaster.rank_limit());
+        let tally = memory.stats.tally();
+        let counted = [tally.hits, tally.misses, memory.evicted.load(Relaxed)];
+        let before = std::mem::replace(&mut self.counted, counted);
+        let [hits, misses, evictions] = [0, 1, 2].map(|it| counted[it].saturating_sub(before[it]));
+        let factor = if let Some(cause) = self.change(settings, &slots, summary.reset_epoch_sum) {
+            *forecaster = Forecaster::new(cause, now_ms);
+            0.0
+        } else {
+            let own_share =
+                slots.len() as f64 / (slots.len() + summary.replica_slots(&me)).max(1) as f64;
+            let room = room(memory, own_share);
+            forecaster.step(Round { now_ms, hits, misses, evictions, events, flushed, room })
+        };
+        self.has_reads = tally.hits + tally.misses > 0;
+
+        let mut reads = memory.analysis.reads.lock();
+        if factor < 1.0 {
+            reads.fade(factor);
+        }
+        reads.make_room();
+        drop(reads);
+        let nodes = summary.owners.len();
+        let mut forecast = NodeForecast { nodes, replicas, ..forecaster.forecast() };
+        if let Some(gap) = obstacle(memory) {
+            (forecast.curve, forecast.gap) = (Default::default(), Some(gap));
+        } else if slots.is_empty() {
+            // The hits of a node without slots come from its near cache, and do not depend on its memory.
+            (forecast.curve, forecast.gap) = ([Some(forecast.hits); SIZES.len()], None);
+        }
+        *memory.analysis.forecast.lock() = forecast;
+    }
+
+    /// Returns why the forecaster has to begin anew, if it has to.
+    fn change(
+        &mut self,
+        settings: CacheSettings,
+        slots: &SlotSet,
+        reset_epoch_sum: u64,
+    ) -> Option<ForecastGap> {
+        let words = self.slots.words().iter().zip(slots.words());
+        let changed_slots: u32 = words.map(|(old, new)| (old ^ new).count_ones()).sum();
+        let cause = if self.settings != Some(settings) {
+            ForecastGap::SettingsChanged
+        } else if changed_slots as usize * CHANGED_SLOTS_SHARE > slots.len()
+            || reset_epoch_sum != self.reset_epoch_sum
+        {
+            ForecastGap::SlotsChanged
+        } else {
+            return None;
+        };
+        (self.settings, self.reset_epoch_sum) = (Some(settings), reset_epoch_sum);
+        self.slots = slots.clone();
+        Some(if self.has_reads { cause } else { ForecastGap::Started })
+    }
+}
+
+/// Returns why the settings of the node allow no forecast, if they do not.
+fn obstacle(memory: &Memory) -> Option<ForecastGap> {
+    if memory.configured_max() == 0 {
+        Some(ForecastGap::NoLimit)
+    } else if memory.policy(DbKind::Sharded) == EvictionPolicy::NoEviction {
+        Some(ForecastGap::NoEviction)
+    } else {
+        memory.spill.as_ref().map(|_| ForecastGap::Spilling)
+    }
+}
+
+/// Returns the room for the node's own sharded keys. They get `own_share` of the memory for sharded keys, and replicas get the rest.
+fn room(memory: &Memory, own_share: f64) -> CacheRoom {
+    let ShardedBytes { used, saved, unevictable } = *memory.analysis.sharded_bytes.lock();
+    let taken = memory.slots.keyspace().used_bytes_of(DbKind::Unsharded) + memory.resident.wasted();
+    let bytes = memory.configured_max().saturating_sub(taken) as f64 * own_share;
+    let evictable = used.saturating_sub(unevictable) as f64;
+    let compression = 1.0 + saved as f64 / evictable.max(1.0);
+    let rule = memory.policy(DbKind::Sharded).rule().filter(|_| obstacle(memory).is_none());
+    CacheRoom {
+        evictable: EvictableKeys::of(rule),
+        capacities: SIZES.map(|size| (size * bytes - unevictable as f64).max(0.0) * compression),
+        used_bytes: evictable + saved as f64,
+    }
+}

@@ -1,0 +1,93 @@
+//! Draws a sample of the keys that a node owns, for the memory of each prefix. It does not count as an access to them.
+//!
+//! A slot gives keys in proportion to its memory, so a slot with a large key is not overlooked.
+
+use std::ops::Range;
+
+use annulet_cluster::analysis::{KeySample, Observation};
+use annulet_net::{clock, task};
+use annulet_ring::Slot;
+use annulet_store::{Db, UnixMillis};
+use smallvec::SmallVec;
+
+use super::key_sample;
+use crate::memory::Memory;
+
+/// About this many keys are drawn.
+const KEYS: f64 = 16_384.0;
+/// A slot gives at least this many keys or none, because one step of a scan returns about as many.
+const SLOT_KEYS_MIN: f64 = 32.0;
+/// A key is large if it takes 1/128 of the memory of all keys.
+const LARGE_KEY_SHARE: u64 = 128;
+/// In a slot that may have a large key, this many times as many entries are searched for it.
+const LARGE_KEY_SEARCH: f64 = 16.0;
+
+/// Returns the sample, and the memory of all keys that it stands for. Takes milliseconds, so no worker may call it.
+pub(super) fn draw(memory: &Memory) -> (Vec<KeySample>, u64) {
+    let measure = |slot| {
+        let mut guard = memory.slots.lock(slot).filter(|it| it.companion().serves())?;
+        let entries = guard.entries();
+        let bytes = entries.entry_bytes() + entries.saved_bytes();
+        let is_visible =
+            |db: &Db| entries.len(*db) > 0 && memory.commands.databases.current(*db) == *db;
+        let databases = || SmallVec::<[Db; 8]>::from_iter(Db::all().filter(is_visible));
+        (bytes > 0).then(|| (slot, entries.total_len() as f64, bytes, databases()))
+    };
+    let slots = Vec::from_iter(Slot::all().filter_map(measure));
+    let total_bytes: u64 = slots.iter().map(|(_, _, bytes, _)| bytes).sum();
+    let mut samples = Vec::new();
+    let mut credit = 0.5;
+    for (slot, keys, bytes, databases) in slots {
+        let share = KEYS * bytes as f64 / total_bytes as f64;
+        let wanted = share.max(SLOT_KEYS_MIN).min(keys);
+        let probability = (share / wanted).min(1.0);
+        credit += probability;
+        if credit < 1.0 {
+            continue;
+        }
+        credit -= 1.0;
+        // In an unsharded database, one list may take more memory than thousands of other keys.
+        let large_bytes = total_bytes / LARGE_KEY_SHARE;
+        let passes: &[_] = match bytes > large_bytes {
+            true => &[(0..large_bytes, wanted), (large_bytes..u64::MAX, wanted * LARGE_KEY_SEARCH)],
+            false => &[(0..u64::MAX, wanted)],
+        };
+        for db in databases {
+            for (sizes, wanted) in passes {
+                let (found, examined) = scan(memory, slot, db, sizes, *wanted as usize);
+                let weight = keys / examined.max(1) as f64 / probability;
+                samples.extend(found.into_iter().map(|sample| KeySample { weight, ..sample }));
+            }
+        }
+    }
+    (samples, total_bytes)
+}
+
+/// Examines about `wanted` entries of a slot. Returns those of `db` whose bytes are in `sizes`, and the number of examined entries.
+fn scan(
+    memory: &Memory,
+    slot: Slot,
+    db: Db,
+    sizes: &Range<u64>,
+    wanted: usize,
+) -> (Vec<KeySample>, usize) {
+    let mut found = Vec::new();
+    let mut examined = 0;
+    let mut next = Some(0);
+    while let Some(position) = next.filter(|_| examined < wanted) {
+        let Some(mut guard) = memory.slots.lock(slot) else { break };
+        let now = UnixMillis(clock::unix_millis());
+        let step = guard.entries().scan(now, db, position, |key, entry| {
+            let bytes = entry.memory_bytes();
+            if sizes.contains(&bytes) {
+                let has_ttl = entry.expires_at().is_some();
+                found.push(key_sample(db, key, 0.0, Observation::Stored { bytes, has_ttl }));
+            }
+        });
+        drop(guard);
+        examined += step.examined;
+        next = step.next;
+        task::pace();
+    }
+    (found, examined)
+}
