@@ -1,4 +1,4 @@
-//! Polls the leading NameNode and the DataNodes, in two loops, so that a silent DataNode does not delay the topology.
+//! Polls the leading NameNode and the DataNodes, in separate loops, so that a silent DataNode does not delay the topology.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use annulet_client::Connection;
 use annulet_cluster::activity::Activity;
+use annulet_cluster::analysis::{Analysis, NodeAnalysis};
 use annulet_cluster::coordinator::{NodeRow, Overview};
 use annulet_namenode::Observer;
 use annulet_net::secret::Secret;
@@ -21,6 +22,8 @@ use crate::state::{NodeReport, SharedState};
 const OVERVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two samples of the charts.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause between two analyses of the cache.
+const ANALYSIS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the search for the leader may take, and the whole exchange with a DataNode.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader may take to answer; longer than it waits for its store, so that its error arrives.
@@ -106,6 +109,32 @@ impl Collector {
             activity,
         };
         Some((node.id, report))
+    }
+
+    /// Keeps the analysis up to date while a browser shows the dashboard, and never returns.
+    pub(crate) async fn poll_analysis(&self) {
+        loop {
+            let mut nodes = self.state.lock().nodes().to_vec();
+            nodes.retain(|node| node.slots + node.replica_slots > 0);
+            if nodes.is_empty() || !self.state.lock().is_watched(clock::boot_millis()) {
+                self.state.lock().analysis = None;
+                sleep(OVERVIEW_INTERVAL).await;
+                continue;
+            }
+            let ask = async |node: NodeRow| {
+                let answer = timeout(LEADER_TIMEOUT, self.analysis(&node.addresses.peer)).await;
+                (node.id, answer.ok().and_then(Result::ok))
+            };
+            let answers: Vec<_> =
+                stream::iter(nodes).map(ask).buffered(QUERIES_MAX).collect().await;
+            self.state.lock().analysis = Some(Analysis::merge(&answers));
+            sleep(ANALYSIS_INTERVAL).await;
+        }
+    }
+
+    async fn analysis(&self, address: &str) -> QueryResult<NodeAnalysis> {
+        let stream = self.tls.connect(address, TIMEOUT).await?;
+        query(&mut self.authenticate(stream).await?, &["ANALYSIS"]).await
     }
 
     async fn activity(&self, address: &str) -> QueryResult<Activity> {

@@ -72,6 +72,7 @@ impl Dashboard {
                 http::serve_requests(&listener, &collector.tls, handler),
                 collector.poll_leader(),
                 collector.poll_datanodes(),
+                collector.poll_analysis(),
             );
         })?;
         Ok(url)

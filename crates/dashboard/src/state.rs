@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::activity::Activity;
+use annulet_cluster::analysis::Analysis;
 use annulet_cluster::coordinator::{NodeRow, Overview};
 use serde::Serialize;
 use serde_json::json;
@@ -74,6 +75,8 @@ pub(crate) struct DashboardState {
     /// The answers for the latest sample, by node id.
     reports: BTreeMap<String, NodeReport>,
     pub(crate) history: SampleHistory,
+    /// The latest analysis of the cache; `None` while no browser is watching.
+    pub(crate) analysis: Option<Analysis>,
     watched_until_boot_ms: u64,
 }
 
@@ -154,6 +157,7 @@ impl DashboardState {
                 Some(self.reports.get(&node.id)?.activity.largest_keys.age_ms?.max(oldest))
             });
         let document = json!({
+            "analysis": self.analysis,
             "overview": self.overview,
             "error": self.error,
             "events": self.events,
