@@ -64,6 +64,8 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// List the nodes with their addresses and load
     Nodes(AdminArgs),
+    /// Show what takes the memory, why reads miss, and what another node would gain
+    Analyze(AdminArgs),
     /// Show which node has which slots
     Ring(AdminArgs),
     /// Migrate the keys of a node to the other nodes, then stop it

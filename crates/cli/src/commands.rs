@@ -1,5 +1,6 @@
 //! The commands, one file each.
 
+pub(crate) mod analyze;
 pub(crate) mod backup;
 pub(crate) mod completions;
 pub(crate) mod datanode;

@@ -86,6 +86,7 @@ fn run(Cli { mut command, log_level }: Cli) -> CliResult {
         Command::Datanode(args) => on_runtime(commands::datanode::run(&args, log_level)),
         Command::Status(args) => on_runtime(commands::status::run(&args)),
         Command::Nodes(args) => on_runtime(commands::nodes::run(&args)),
+        Command::Analyze(args) => on_runtime(commands::analyze::run(&args)),
         Command::Ring(args) => on_runtime(commands::ring::run(&args)),
         Command::Forget(args) => on_runtime(commands::forget::run(&args)),
         Command::Drain(args) => on_runtime(commands::drain::run(&args)),

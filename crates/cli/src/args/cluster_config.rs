@@ -15,7 +15,10 @@ impl Command {
     /// When the file cannot be read, or has a wrong setting.
     pub(crate) fn apply_cluster_config(&mut self) -> CliResult {
         match self {
-            Self::Nodes(admin) | Self::Ring(admin) | Self::ResetUsers(admin) => admin.fill(),
+            Self::Nodes(admin)
+            | Self::Analyze(admin)
+            | Self::Ring(admin)
+            | Self::ResetUsers(admin) => admin.fill(),
             Self::Status(args) => args.admin.fill(),
             Self::Drain(args) => args.admin.fill(),
             Self::Forget(args) => args.admin.fill(),

@@ -11,6 +11,7 @@ mod support;
 mod accounting;
 mod acl;
 mod admin;
+mod analyze;
 mod announce;
 mod authentication;
 mod bank_transfers;
