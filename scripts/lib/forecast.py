@@ -20,7 +20,7 @@ from .resp import Connection
 from .servers import Cluster, start_together
 
 REQUESTS, REQUESTS_PER_SECOND, BATCH = 1_000_000, 1000, 100
-FORECAST_ERROR_MAX, SHARE_ERROR_MAX = 0.02, 0.03
+FORECAST_ERROR_MAX, SHARE_ERROR_MAX, NO_GAIN_MAX = 0.02, 0.03, 0.001
 # The hit ratio changes more from three nodes to two than to four, and so does the error of the forecast.
 SHRINKING_ERROR_MAX = 0.03
 CLOCK_SOURCE = r"""
@@ -45,8 +45,8 @@ int clock_gettime(clockid_t id, struct timespec *t) {
 }
 """
 # `keys` returns the numbers of the keys for one replay. `item` returns the name, the value and the TTL in seconds or None for such a
-# number. `memory` is that of one node.
-Load = collections.namedtuple("Load", "name keys item memory replicas", defaults=[0])
+# number. `memory` is that of one node. Each batch also writes `unread` keys that are never read.
+Load = collections.namedtuple("Load", "name keys item memory replicas unread", defaults=[0, 0])
 NOISE = random.Random(0).randbytes(100_000)
 
 
@@ -67,7 +67,7 @@ def mixed_item(number):
 def built_in_loads():
     yield Load("Zipf", zipf(300_000), mixed_item, "12mb")
     yield Load("Zipf with a replica and compression", zipf(300_000), lambda it: (f"order:{it}", records.record(it), None), "8mb", 1)
-    yield Load("expiry only", zipf(20_000), lambda it: (f"token:{it}", NOISE[:500], 20), "12mb")
+    yield Load("expiry only", zipf(20_000), lambda it: (f"token:{it}", NOISE[:500], 20), "12mb", unread=10)
 
 
 def trace_load(path):
@@ -104,6 +104,7 @@ def replay(cluster, ahead, load):
         values = client.pipeline([("GET", items[key][0]) for key in distinct])
         missed = [items[key] for key, value in zip(distinct, values, strict=True) if value is None]
         writes = [("SET", name, value, *(["EX", ttl] if ttl else [])) for name, value, ttl in missed]
+        writes += [("SET", f"log:{random.getrandbits(64)}", NOISE[:1000]) for _ in range(load.unread)]
         # A key that occurs several times in a batch is read again after it was written.
         client.pipeline(writes + [("GET", items[key][0]) for key, count in distinct.items() for _ in range(count - 1)])
         misses.append(len(missed))
@@ -143,7 +144,9 @@ def check(annulet, load):
                    for prefix, share in scanned_shares(cluster.port).items()]
         results.append(compare("3 nodes", analysis["hit_ratio"], reached, FORECAST_ERROR_MAX))
         if load.name == "expiry only":
-            return all([*results, compare("twice the memory", forecast["twice_the_memory"], analysis["hit_ratio"], 0)])
+            require(int(Connection(cluster.port).info()["evicted_keys"]), "the unread keys have not filled the cache")
+            return all([*results, *(compare(size, forecast[size], analysis["hit_ratio"], NO_GAIN_MAX)
+                                    for size in ("one_node_more", "twice_the_memory"))])
         cluster.join()
         results.append(compare("4 nodes", forecast["one_node_more"], replay(cluster, ahead, load), FORECAST_ERROR_MAX))
         for port in list(cluster.nodes)[2:]:

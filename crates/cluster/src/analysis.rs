@@ -20,6 +20,8 @@ pub const PRESENT_SIZE: usize = 3;
 const PREFIXES_MAX: usize = 20;
 /// A ratio that rests on fewer samples is unknown.
 const SAMPLES_MIN: f64 = 30.0;
+/// The reasons for misses are unknown if they rest on fewer different keys.
+const MISSED_KEYS_MIN: f64 = 10.0;
 /// If an estimate from a sample is below this share of the measured total, the sample has missed something large.
 const EXPLAINED_SHARE_MIN: f64 = 0.75;
 
@@ -65,7 +67,7 @@ impl ForecastGap {
     fn note(self) -> String {
         let since = |event: &str| {
             format!(
-                "Not enough data for the whole forecast: there were too few reads since {event}."
+                "Not enough data for the whole forecast: there were too few recent reads since {event}."
             )
         };
         match self {
@@ -137,6 +139,8 @@ pub struct NodeAnalysis {
     pub memory_bytes_max: u64,
     /// The measured memory of the keys that the node owns, as if no value were compressed.
     pub key_bytes: u64,
+    /// The memory of further keys, which could not be sampled because a slow command had their slots.
+    pub busy_bytes: u64,
     /// Whether the node has compressed values.
     pub has_compressed: bool,
     /// Whether the node has evicted keys recently.
@@ -182,7 +186,12 @@ impl MissShares {
     fn of(counts: &PrefixCounts) -> Option<Self> {
         let total: f64 = counts.misses.iter().sum();
         let [evicted, expired, deleted, unknown] = counts.misses.map(|it| it / total);
-        (counts.miss_samples >= SAMPLES_MIN).then_some(Self { evicted, expired, deleted, unknown })
+        (counts.missed_keys >= MISSED_KEYS_MIN).then_some(Self {
+            evicted,
+            expired,
+            deleted,
+            unknown,
+        })
     }
 }
 
@@ -255,13 +264,18 @@ impl Analysis {
             whole.add(counts);
         }
         let unseen_bytes = unexplained(whole.bytes, sum(|it| it.key_bytes as f64));
-        if unseen_bytes > 0.0 {
-            rows.entry(None).or_default().bytes += unseen_bytes;
-            whole.bytes += unseen_bytes;
-            notes.push(
-                "The sample has missed some large keys. Their memory is in the row for other keys."
-                    .into(),
-            );
+        for (bytes, cause) in [
+            (unseen_bytes, "The sample has missed some large keys"),
+            (
+                sum(|it| it.busy_bytes as f64),
+                "A slow command has kept some keys from being sampled",
+            ),
+        ] {
+            if bytes > 0.0 {
+                rows.entry(None).or_default().bytes += bytes;
+                whole.bytes += bytes;
+                notes.push(format!("{cause}. Their memory is in the row for other keys."));
+            }
         }
         if nodes.iter().any(|it| it.has_compressed) {
             notes.push("The memory of each prefix is its size before compression.".into());

@@ -33,7 +33,7 @@ function scenarios(now, { nodes, memory_bytes: memory, one_node_less, one_node_m
 
 /** Describes how a scenario changes the number of misses, which is the load on the database behind the cache. */
 function describeChange(now, { style, hitRatio }) {
-  if (hitRatio == null) return "not enough data";
+  if (hitRatio == null) return "unknown";
   if (style === "now" || now == null) return "";
   if (Math.abs(hitRatio - now) < CHANGE_MIN) return "no change";
   if (now === 1) return "more misses";
@@ -88,7 +88,7 @@ function showCurve(curve) {
 
 function showForecast(now, forecast) {
   frame.hidden = !(forecast?.curve.length > 1);
-  if (!forecast) return show("forecast", element("p", "", now == null ? "" : `The hit ratio is ${ratio(now)}. `, "There is no forecast yet."));
+  if (!forecast) return show("forecast", element("p", "", now == null ? "" : `The hit ratio is ${ratio(now)}. `, "There is no forecast."));
   const all = scenarios(now, forecast);
   marked = all.filter((it) => it.hitRatio != null);
   show("forecast", element("p", "", verdict(now, forecast)), element("div", "figures", ...all.map((it) => figure(now, it))));

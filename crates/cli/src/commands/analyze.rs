@@ -59,9 +59,8 @@ async fn ask(
 }
 
 fn render(analysis: &Analysis, style: Style) -> String {
-    let ratio = |it: Option<f64>| {
-        it.map_or("not enough data".to_owned(), |it| format!("{:.1} %", it * 100.0))
-    };
+    let ratio =
+        |it: Option<f64>| it.map_or("unknown".to_owned(), |it| format!("{:.1} %", it * 100.0));
     let mut lines = vec![("hit ratio", ratio(analysis.hit_ratio))];
     if let Some(forecast) = &analysis.forecast {
         if forecast.nodes > 1 {

@@ -11,7 +11,7 @@ use super::MissReason;
 
 /// A token is shown only if this many different keys have it, because a key may contain personal data.
 const KEYS_MIN: usize = 10;
-/// A token is shown only if its keys have this share of the keys, memory, reads or misses of their database.
+/// A token is shown only if its keys make up at least this share of their database, by count, memory, reads or misses.
 const SHARE_MIN: f64 = 0.01;
 /// A node reports at most this many prefixes.
 const PREFIXES_MAX: usize = 64;
@@ -24,7 +24,7 @@ const QUEUE_WORDS: &str = "active bull cache celery completed database default d
 pub struct KeySample {
     /// The number of the key's database.
     pub db: u8,
-    /// A hash of the whole key.
+    /// A hash of `key`.
     pub hash: u64,
     /// The key, or its beginning and then a byte that is not ASCII.
     pub key: Box<[u8]>,
@@ -65,14 +65,15 @@ pub struct PrefixCounts {
     pub(super) misses: [f64; 4],
     /// The number of samples on which `reads` and `hits` rest.
     pub(super) read_samples: f64,
-    /// The number of samples on which `misses` rest.
-    pub(super) miss_samples: f64,
+    /// The number of different sampled keys on which `misses` rest.
+    pub(super) missed_keys: f64,
 }
 
 impl PrefixCounts {
     fn of(samples: &[Suffix<'_>]) -> Self {
         let mut sum = Self::default();
-        for &(&KeySample { weight, observation, .. }, _) in samples {
+        let mut missed_keys = BTreeSet::new();
+        for &(&KeySample { weight, observation, hash, .. }, _) in samples {
             match observation {
                 Observation::Stored { bytes, has_ttl } => {
                     sum.keys += weight;
@@ -86,7 +87,7 @@ impl PrefixCounts {
                 }
                 Observation::Miss(reason) => {
                     sum.misses[reason as usize] += weight;
-                    sum.miss_samples += 1.0;
+                    sum.missed_keys += f64::from(missed_keys.insert(hash));
                 }
             }
         }
@@ -101,7 +102,7 @@ impl PrefixCounts {
         self.hits += other.hits;
         self.misses.iter_mut().zip(other.misses).for_each(|(sum, misses)| *sum += misses);
         self.read_samples += other.read_samples;
-        self.miss_samples += other.miss_samples;
+        self.missed_keys += other.missed_keys;
     }
 
     /// Returns the largest share that this group has of the keys, memory, reads or misses of `whole`.
@@ -259,12 +260,13 @@ pub(super) mod tests {
         let keys = [
             ":1:django.contrib.sessions.cache%",
             ":1:template.cache.sidebar.%",
-            ":1:views.decorators.cache.cache_page..GET.%.%.en-us.UTC",
+            // A node keeps only this beginning of such a key.
+            ":1:views.decorators.cache.cache_page..GET.%.%\u{ff}",
         ];
         let expected = [
             ":1:django.contrib.sessions.*",
             ":1:template.cache.sidebar.*",
-            ":1:views.decorators.cache.cache_page..GET.*.en-us.UTC",
+            ":1:views.decorators.cache.cache_page..GET.*",
         ];
         assert_eq!(prefixes(&keys), expected);
     }

@@ -350,7 +350,13 @@ impl<'n> Invocation<'n> {
             if let Some(key) = key {
                 stats.sample_key(slot, call.db, key, self.report.timing.weight, began_nanos);
                 if !call.spec.is_write() || call.spec.runs_other_commands() {
-                    let lookups = (context.hits(), context.misses());
+                    let all = context.hits().saturating_add(context.misses());
+                    // The keys of a command such as MGET may have different prefixes.
+                    let lookups = match call.keys().len() > 1 && !call.spec.runs_other_commands() {
+                        true if context.has_key(key) => (all, 0),
+                        true => (0, all),
+                        false => (context.hits(), context.misses()),
+                    };
                     let calls = self.report.timing.weight;
                     self.node.memory.analysis.sample_read(call.db, key, lookups, calls);
                 }

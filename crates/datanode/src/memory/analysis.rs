@@ -15,6 +15,7 @@ mod stored_keys;
 mod tests;
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::analysis::{
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 
 use self::forecaster::{CacheRoom, Forecaster, Round};
 use self::reservoir::Reservoir;
+use self::stored_keys::StoredKeys;
 use super::totals::ShardedBytes;
 use super::{EvictionPolicy, Memory};
 
@@ -44,6 +46,8 @@ pub(crate) struct CacheAnalysis {
     pub(crate) forecast: Mutex<NodeForecast>,
     /// The latest measurement of the node's own sharded keys.
     pub(crate) sharded_bytes: Mutex<ShardedBytes>,
+    /// Locked while a [`report`] is made.
+    pub(crate) reporting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Default for CacheAnalysis {
@@ -53,6 +57,7 @@ impl Default for CacheAnalysis {
             reads: Mutex::new(Reservoir::with_threshold(READS_PER_SAMPLE_MIN)),
             forecast: Mutex::default(),
             sharded_bytes: Mutex::default(),
+            reporting: Arc::default(),
         }
     }
 }
@@ -80,7 +85,7 @@ fn key_sample(db: Db, key: &[u8], weight: f64, observation: Observation) -> KeyS
 /// Returns this node's answer to `ANALYSIS`. Locks slots and takes some dozen milliseconds, so it needs a thread that may block.
 pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
     let analysis = &memory.analysis;
-    let (mut samples, key_bytes) = stored_keys::draw(memory);
+    let StoredKeys { mut samples, key_bytes, busy_bytes } = stored_keys::draw(memory);
     samples.extend_from_slice(&analysis.reads.lock().samples);
     let forecaster = analysis.forecaster.lock();
     samples.extend_from_slice(&forecaster.misses().samples);
@@ -88,6 +93,7 @@ pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
         forecast: analysis.forecast.lock().clone(),
         memory_bytes_max: memory.configured_max(),
         key_bytes,
+        busy_bytes,
         has_compressed: memory.compression.state.values() > 0,
         has_evicted: forecaster.has_evicted(),
         prefixes: Vec::new(),
@@ -96,7 +102,7 @@ pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
     NodeAnalysis { prefixes: group_by_prefix(&samples), ..report }
 }
 
-/// The settings under which earlier reads say nothing about later ones: `maxmemory`, the policy, the replicas and the sharding.
+/// The settings whose change restarts the forecast: `maxmemory`, the policy, the replicas and the sharding.
 type CacheSettings = (u64, EvictionPolicy, usize, ShardedDatabases);
 
 /// Feeds the forecaster in each round of the housekeeping, and lets it begin anew when the node has changed.

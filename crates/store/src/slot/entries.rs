@@ -49,6 +49,8 @@ pub(crate) struct WriteOutput {
     pub(crate) plain_copy: ColdBox<Vec<u8>>,
     /// Whether a [sampled](super::sampling) key was looked up.
     pub(crate) has_sampled_key: Cell<bool>,
+    /// Whether a key was removed after that lookup.
+    pub(crate) has_removed_key: Cell<bool>,
 }
 
 impl Entries<'_> {
@@ -181,6 +183,7 @@ impl Entries<'_> {
     pub fn remove(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> bool {
         let Some(index) = self.live(now, db, key) else { return false };
         self.record(Effect::Delete { db, key });
+        self.output.has_removed_key.set(self.has_sampled_key());
         let entry = self.take(index);
         self.discard(entry);
         self.shrink_if_sparse(index);

@@ -26,7 +26,8 @@ pub const SAMPLED_KEY_BYTES_MAX: usize = 96;
 pub enum KeyUse {
     /// A command has read the key.
     Read,
-    /// A command may have changed the key. If the key does not exist afterwards, it did not exist before.
+    /// A command may have changed the key. A key that is missing afterwards counts as deleted only if the command has removed a key, as
+    /// EXPIRE with a time in the past does.
     Write,
     /// A command may have changed or removed the key.
     Removal,
@@ -135,6 +136,7 @@ impl Entries<'_> {
     /// Clears the flag of [`Self::has_sampled_key`].
     pub fn clear_sampled_key(&self) {
         self.output.has_sampled_key.set(false);
+        self.output.has_removed_key.set(false);
     }
 
     /// Reports that a command has used `key`, if that key is sampled.
@@ -145,7 +147,7 @@ impl Entries<'_> {
         }
         let state = self.state_at(now, self.tables.find(hash, db, key));
         let missed_key = match (state, usage) {
-            (None, KeyUse::Write) => return,
+            (None, KeyUse::Write) if !self.output.has_removed_key.get() => return,
             (None, KeyUse::Read) => key[..key.len().min(SAMPLED_KEY_BYTES_MAX + 1)].into(),
             _ => Box::default(),
         };
@@ -173,6 +175,23 @@ mod tests {
 
     use super::*;
     use crate::keyspace::Keyspace;
+
+    #[test]
+    fn a_write_reports_a_missing_key_only_if_it_has_removed_it() {
+        let now = UnixMillis(1000);
+        let db = Db::default();
+        let keyspace = Keyspace::new(0x5eed, |_| ());
+        keyspace.sampler().end_round(u32::MAX);
+        let mut guard = keyspace.lock(Slot::of_key(b"key"));
+        let mut entries = guard.entries();
+        entries.put(now, db, b"key", b"value", None);
+        for expected_events in [1, 0] {
+            entries.remove(now, db, b"key");
+            entries.report_sampled(now, db, b"key", KeyUse::Write);
+            entries.clear_sampled_key();
+            assert_eq!(keyspace.sampler().end_round(u32::MAX).0.len(), expected_events);
+        }
+    }
 
     #[test]
     fn a_hot_key_has_few_events_in_each_round() {

@@ -7,7 +7,7 @@ use annulet_store::{Entries, KeyUse};
 use super::Context;
 use crate::api::spec::Spec;
 
-impl Context<'_> {
+impl<'c> Context<'c> {
     /// Reports the sampled keys of a command that has just run. A script or a transaction reports each of its commands instead.
     #[inline(always)]
     pub fn report_sampled_keys(&self, spec: &Spec, args: Args<'_>) {
@@ -29,18 +29,22 @@ impl Context<'_> {
             false => KeyUse::Read,
         };
         for key in spec.keys.positions(args).map(|position| args.at(position)) {
-            let entries = match &self.locked[..] {
-                [only] => only,
-                many => {
-                    let found = many.binary_search_by_key(&self.db.slot_of(key), Entries::slot);
-                    let Ok(index) = found else { continue };
-                    &many[index]
-                }
-            };
-            if entries.has_sampled_key() {
+            if let Some(entries) = self.entries_of(key).filter(|it| it.has_sampled_key()) {
                 entries.report_sampled(self.now, self.db, key, usage);
             }
         }
         self.locked.iter().for_each(Entries::clear_sampled_key);
+    }
+
+    /// Returns whether one of the command's keys exists. This does not count as an access.
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.entries_of(key).is_some_and(|it| it.contains(self.now, self.db, key))
+    }
+
+    fn entries_of(&self, key: &[u8]) -> Option<&Entries<'c>> {
+        match &self.locked[..] {
+            [only] => Some(only),
+            many => many.get(many.binary_search_by_key(&self.db.slot_of(key), Entries::slot).ok()?),
+        }
     }
 }

@@ -16,7 +16,7 @@ use super::simulation::Simulation;
 const HALF_LIFE_MS: u64 = 3_600_000;
 /// How often the counts fade.
 const FADE_INTERVAL_MS: u64 = 10_000;
-/// Whether a cache is warm is judged after every so many sampled reads. A forecast needs as many in the warm cache.
+/// The number of sampled reads between two checks for warm caches. A forecast needs this many after its cache became warm.
 const WINDOW_READS: f64 = 500.0;
 /// A cache that never fills is warm when this multiple of its size has been written.
 const TURNOVERS: f64 = 3.0;
@@ -28,7 +28,7 @@ const FIRST_READS_SHARE_WARM_MAX: f64 = 0.05;
 const KEYS_MIN: usize = 64;
 /// There is no forecast if the real cache misses more than this many times as many evicted keys as the simulation.
 const DISCREPANCY_MAX: f64 = 2.0;
-/// A smaller share of the reads is negligible.
+/// Misses below this share of all reads are ignored.
 const NEGLIGIBLE_SHARE: f64 = 0.01;
 
 /// What the node has measured and sampled in one round.
@@ -162,7 +162,7 @@ impl Forecaster {
         let reason = match self.simulation.apply(event) {
             None => return,
             // The key has gone in a way that the sample does not show.
-            Some(MissReason::Evicted) if self.evictions == 0.0 => MissReason::Unknown,
+            Some(MissReason::Evicted) if !self.has_evicted() => MissReason::Unknown,
             Some(reason) => reason,
         };
         if reason == MissReason::Evicted {

@@ -10,7 +10,7 @@ use annulet_store::{Db, EvictableKeys, KeyEvent, KeySampler, KeyState};
 
 /// The most keys that are remembered.
 const RECORDS_MAX: usize = 8192;
-/// One in this many keys is sampled at first. It is the lowest weight, and so determines what requests pay.
+/// One in this many keys is sampled at first. The sample only gets sparser, so this bounds the cost per request.
 const WEIGHT_MIN: u32 = 48;
 /// How often expired keys are removed from the caches, in milliseconds.
 const EXPIRY_INTERVAL_MS: u64 = 1000;
@@ -92,7 +92,7 @@ pub(super) struct Simulation {
     pub(super) written_bytes: f64,
     /// The reads that the cache of the present size has missed because it had evicted their key.
     pub(super) evicted_misses: f64,
-    /// The hits on keys without a record, and the misses.
+    /// The hits and the misses on keys that had no record.
     pub(super) first_reads: (f64, f64),
     /// One in this many keys is sampled.
     weight: u32,

@@ -22,10 +22,25 @@ const LARGE_KEY_SHARE: u64 = 128;
 /// In a slot that may have a large key, this many times as many entries are searched for it.
 const LARGE_KEY_SEARCH: f64 = 16.0;
 
-/// Returns the sample, and the memory of all keys that it stands for. Takes milliseconds, so no worker may call it.
-pub(super) fn draw(memory: &Memory) -> (Vec<KeySample>, u64) {
+/// A sample of a node's keys.
+pub(super) struct StoredKeys {
+    pub(super) samples: Vec<KeySample>,
+    /// The memory of all keys that the sample stands for.
+    pub(super) key_bytes: u64,
+    /// The memory of the slots that were left out because a slow command had them.
+    pub(super) busy_bytes: u64,
+}
+
+/// Draws the sample. Takes milliseconds, so no worker may call it.
+pub(super) fn draw(memory: &Memory) -> StoredKeys {
+    let mut busy_bytes = 0;
     let measure = |slot| {
-        let mut guard = memory.slots.lock(slot).filter(|it| it.companion().serves())?;
+        let Some(guard) = memory.slots.lock(slot) else {
+            let stats = memory.slots.stats(slot);
+            busy_bytes += if stats.serves { stats.bytes + stats.saved_bytes } else { 0 };
+            return None;
+        };
+        let mut guard = Some(guard).filter(|it| it.companion().serves())?;
         let entries = guard.entries();
         let bytes = entries.entry_bytes() + entries.saved_bytes();
         let is_visible =
@@ -33,7 +48,9 @@ pub(super) fn draw(memory: &Memory) -> (Vec<KeySample>, u64) {
         let databases = || SmallVec::<[Db; 8]>::from_iter(Db::all().filter(is_visible));
         (bytes > 0).then(|| (slot, entries.total_len() as f64, bytes, databases()))
     };
-    let slots = Vec::from_iter(Slot::all().filter_map(measure));
+    let slots = Vec::from_iter(
+        Slot::all().filter(|it| !memory.topology.is_remote(*it)).filter_map(measure),
+    );
     let total_bytes: u64 = slots.iter().map(|(_, _, bytes, _)| bytes).sum();
     let mut samples = Vec::new();
     let mut credit = 0.5;
@@ -60,7 +77,7 @@ pub(super) fn draw(memory: &Memory) -> (Vec<KeySample>, u64) {
             }
         }
     }
-    (samples, total_bytes)
+    StoredKeys { samples, key_bytes: total_bytes, busy_bytes }
 }
 
 /// Examines about `wanted` entries of a slot. Returns those of `db` whose bytes are in `sizes`, and the number of examined entries.

@@ -54,10 +54,13 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
 }
 
 /// Appends the answer to `ANALYSIS`, which is a [`NodeAnalysis`](annulet_cluster::analysis::NodeAnalysis) as JSON. The work is done on
-/// another thread, because it locks slots.
+/// another thread, because it locks slots. A node makes one report at a time.
 pub(crate) async fn answer_analysis(node: &Arc<Node>, out: &mut BytesMut) {
+    // The permit moves to the thread, because the report goes on when its caller has left.
+    let permit = Arc::clone(&node.memory.analysis.reporting).lock_owned().await;
     let node = Arc::clone(node);
     let report = task::blocking(move || {
+        let _one_at_a_time = permit;
         node.slots.has_keyspace().then(|| analysis::report(&node.memory).to_json())
     });
     let mut reply = Reply::new(out, Version::Resp2);
