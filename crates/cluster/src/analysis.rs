@@ -85,13 +85,17 @@ impl ForecastGap {
     }
 }
 
-/// The recent reads of one node, and their forecast. Counts lose half of their weight in an hour.
+/// The recent reads of one node, and their forecast. A read loses half of its weight in an hour.
+///
+/// The nodes have counted for different spans of time. So each [scales](Self::scale) its counts to its present reads per second.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeForecast {
     /// The number of nodes that own slots.
     pub nodes: usize,
     /// The number of replicas that each slot should have.
     pub replicas: usize,
+    /// The number of lookups on which the figures rest. It is not scaled.
+    pub evidence: f64,
     /// The lookups of reading commands.
     pub reads: f64,
     /// The lookups that found their key.
@@ -105,6 +109,12 @@ pub struct NodeForecast {
 }
 
 impl NodeForecast {
+    /// Multiplies the reads and all hits by `factor`.
+    pub fn scale(&mut self, factor: f64) {
+        let counts = [&mut self.reads, &mut self.hits].into_iter();
+        counts.chain(self.curve.iter_mut().flatten()).for_each(|count| *count *= factor);
+    }
+
     /// Returns the hits at a multiple of the node's memory, which is interpolated between the [`SIZES`].
     pub fn hits_at(&self, size: f64) -> Option<f64> {
         let above = SIZES.iter().position(|it| *it > size - 1e-9)?;
@@ -295,7 +305,8 @@ impl Analysis {
         };
         let rows = prefixes::keep_most_important(rows, PREFIXES_MAX);
         Self {
-            hit_ratio: (reads >= 1.0).then(|| hits / reads),
+            hit_ratio: (reads > 0.0 && sum(|it| it.forecast.evidence) >= SAMPLES_MIN)
+                .then(|| hits / reads),
             misses: MissShares::of(&whole),
             forecast,
             notes,

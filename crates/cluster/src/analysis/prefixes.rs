@@ -13,6 +13,8 @@ use super::MissReason;
 const KEYS_MIN: usize = 10;
 /// A token is shown only if its keys make up at least this share of their database, by count, memory, reads or misses.
 const SHARE_MIN: f64 = 0.01;
+/// A longer token with a digit is never shown, because it may be a secret.
+const SHORT_TOKEN_BYTES_MAX: usize = 7;
 /// A node reports at most this many prefixes.
 const PREFIXES_MAX: usize = 64;
 /// Words of job queues that are shown although few keys have them. They are no personal data, and one such key may be large.
@@ -173,15 +175,16 @@ fn split<'s>(
         by_token.entry(token).or_default().push((sample, rest));
     }
     // The prefix up to its last `*`, if only punctuation follows. A further `*` is merged with that one, as in a UUID.
-    let merged = prefix.trim_end_matches(|it: char| it != '*' && !it.is_ascii_alphanumeric());
+    let merged = prefix.trim_end_matches(|it: char| it != '*' && !it.is_alphanumeric());
     let merged = merged.ends_with('*').then_some(merged);
     // A word after `*` and a space or a hyphen is probably a part of some free text, such as a search term.
     let is_in_text = merged.is_some() && prefix.ends_with([' ', '-', '+', '%']);
     let mut groups = Vec::new();
     let mut others = Vec::new();
     for (token, samples) in by_token {
-        // A number is an id, unless most keys have it, like the version in `:1:`.
-        let is_id = token.iter().any(u8::is_ascii_digit) && 2 * samples.len() <= count;
+        // A number is an id, unless most keys have it, like the version in `:1:`. A short word such as `s3` is no id.
+        let is_id = token.iter().any(u8::is_ascii_digit) && token.len() > SHORT_TOKEN_BYTES_MAX
+            || token.iter().all(u8::is_ascii_digit) && 2 * samples.len() <= count;
         if !is_id
             && !is_in_text
             && may_show(token, &samples)
@@ -201,11 +204,14 @@ fn split<'s>(
 /// Returns the length of the token at the start of `rest`, which must not be empty. An e-mail address is one token.
 fn token_length(rest: &[u8]) -> usize {
     let run = |ends: fn(&u8) -> bool| rest.iter().position(ends).unwrap_or(rest.len());
-    let address = run(|it| it.is_ascii_punctuation() && !b"@.-_+%".contains(it));
-    if rest[..address].contains(&b'@') {
+    let address = run(|it| it.is_ascii_punctuation() && !b"@.-_+%'".contains(it));
+    if rest[..address].contains(&b'@') || rest[..address].windows(3).any(|it| it == b"%40") {
         return address;
     }
-    run(|it| it.is_ascii_punctuation() || *it == b' ').max(1)
+    let word = run(|it| it.is_ascii_punctuation() || *it == b' ').max(1);
+    // A name with a number, such as `user17`, is two tokens.
+    let letters = run(|it| !it.is_ascii_alphabetic());
+    if letters >= 4 && rest[letters..word].iter().all(u8::is_ascii_digit) { letters } else { word }
 }
 
 /// Returns whether a token is printable, and unlikely to be personal data.
@@ -216,7 +222,7 @@ fn may_show(token: &[u8], samples: &[Suffix<'_>]) -> bool {
         return *mark != b'*';
     }
     let mut keys = BTreeSet::new();
-    token.iter().all(u8::is_ascii_alphanumeric)
+    str::from_utf8(token).is_ok_and(|word| word.chars().all(char::is_alphanumeric))
         && (samples.iter().any(|(it, _)| keys.insert(it.hash) && keys.len() >= KEYS_MIN)
             || QUEUE_WORDS.split(' ').any(|word| word.as_bytes() == token))
 }
@@ -290,6 +296,24 @@ pub(super) mod tests {
     fn personal_data_is_not_shown() {
         let keys = ["cart:alice", "inbox:bob.smith@example.com:#", "{user:~}:name", "id:%-#-~"];
         assert_eq!(prefixes(&keys), ["*", "id:*", "inbox:*", "{user:*}:name"]);
+    }
+
+    #[test]
+    fn addresses_and_tokens_are_hidden_although_many_keys_share_them() {
+        let keys =
+            ["mail:alice.smith%40example.com:#", "rate:4eC39HqLyjWDarjtT1:#", "to:sean.o'x@a.ie:#"];
+        let samples = keys
+            .iter()
+            .flat_map(|key| (0..50).map(|it| stored(&key.replace('#', &it.to_string()), 9)));
+        let rows = group_by_prefix(&Vec::from_iter(samples));
+        let names = BTreeSet::from_iter(rows.into_iter().filter_map(|(name, _)| Some(name?.1)));
+        assert_eq!(Vec::from_iter(names), ["mail:*", "rate:*", "to:*"]);
+    }
+
+    #[test]
+    fn short_words_with_digits_and_other_alphabets_are_shown() {
+        let keys = ["i18n:#", "oauth2:token:%", "s3:meta:#", "user#", "商品:#"];
+        assert_eq!(prefixes(&keys), ["i18n:*", "oauth2:token:*", "s3:meta:*", "user*", "商品:*"]);
     }
 
     #[test]

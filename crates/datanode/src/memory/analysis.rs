@@ -38,6 +38,9 @@ const CHANGED_SLOTS_SHARE: usize = 16;
 /// At most one in this many reads is kept as a sample, because that allocates memory on a worker.
 const READS_PER_SAMPLE_MIN: f64 = 256.0;
 
+/// The rate of reads is an average in which a read loses half of its weight in this many seconds.
+const RATE_HALF_LIFE_S: f64 = 30.0;
+
 /// The samples and the latest forecast of a node.
 pub(crate) struct CacheAnalysis {
     forecaster: Mutex<Forecaster>,
@@ -86,6 +89,7 @@ fn key_sample(db: Db, key: &[u8], weight: f64, observation: Observation) -> KeyS
 pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
     let analysis = &memory.analysis;
     let StoredKeys { mut samples, key_bytes, busy_bytes } = stored_keys::draw(memory);
+    let stored = samples.len();
     samples.extend_from_slice(&analysis.reads.lock().samples);
     let forecaster = analysis.forecaster.lock();
     samples.extend_from_slice(&forecaster.misses().samples);
@@ -99,6 +103,8 @@ pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
         prefixes: Vec::new(),
     };
     drop(forecaster);
+    let scale = report.forecast.reads / report.forecast.evidence.max(1.0);
+    samples[stored..].iter_mut().for_each(|sample| sample.weight *= scale);
     NodeAnalysis { prefixes: group_by_prefix(&samples), ..report }
 }
 
@@ -118,6 +124,28 @@ pub(crate) struct AnalysisDriver {
     reset_epoch_sum: u64,
     /// Whether the node has had any read.
     has_reads: bool,
+    rate: ReadRate,
+}
+
+/// The present reads per second of a node.
+#[derive(Default)]
+struct ReadRate {
+    /// The reads and the seconds since the rate began, both of which fade.
+    reads: f64,
+    seconds: f64,
+    updated_ms: Option<u64>,
+}
+
+impl ReadRate {
+    /// Adds the `reads` since the previous call, and returns the rate. `now_ms` is the time since boot.
+    fn add(&mut self, reads: u64, now_ms: u64) -> f64 {
+        let Some(before_ms) = self.updated_ms.replace(now_ms) else { return 0.0 };
+        let seconds = now_ms.saturating_sub(before_ms).max(1) as f64 / 1000.0;
+        let factor = 0.5_f64.powf(seconds / RATE_HALF_LIFE_S);
+        self.reads = self.reads * factor + reads as f64;
+        self.seconds = self.seconds * factor + seconds;
+        self.reads / self.seconds
+    }
 }
 
 impl AnalysisDriver {
@@ -142,6 +170,7 @@ impl AnalysisDriver {
         let [hits, misses, evictions] = [0, 1, 2].map(|it| counted[it].saturating_sub(before[it]));
         let factor = if let Some(cause) = self.change(settings, &slots, summary.reset_epoch_sum) {
             *forecaster = Forecaster::new(cause, now_ms);
+            self.rate = ReadRate::default();
             0.0
         } else {
             let own_share =
@@ -165,6 +194,9 @@ impl AnalysisDriver {
             // The hits of a node without slots come from its near cache, and do not depend on its memory.
             (forecast.curve, forecast.gap) = ([Some(forecast.hits); SIZES.len()], None);
         }
+        forecast.evidence = forecast.reads;
+        let rate = self.rate.add(hits + misses, clock::boot_millis());
+        forecast.scale(rate / forecast.evidence.max(1.0));
         *memory.analysis.forecast.lock() = forecast;
     }
 

@@ -103,12 +103,7 @@ impl ConnectionLoop {
     /// Runs at most one batch of requests from the input buffer. Returns true if the buffer may hold more requests that can run
     /// now.
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
-        let Connection { shared, session, socket, .. } = &self.connection;
-        if !socket.input.is_empty() {
-            // A client that has sent wrong passwords is delayed on purpose.
-            let restarts = self.unread_since_ms.is_some() || !session.authenticated;
-            shared.times.note_input(socket.input.len(), restarts);
-        }
+        self.time_input();
         if self.connection.session.closing
             || self.connection.session.slowed_down
             || self.must_stop()
@@ -200,6 +195,20 @@ impl ConnectionLoop {
         }
         self.connection.socket.input = input;
         more
+    }
+
+    /// Notes when the requests in the input were read. Time that the client itself causes does not count as latency.
+    #[inline(always)]
+    fn time_input(&self) {
+        let Connection { shared, session, socket, .. } = &self.connection;
+        if self.unread_since_ms.is_some() {
+            shared.times.restart_waiting();
+        }
+        if !socket.input.is_empty() {
+            // A client that has sent wrong passwords is delayed on purpose.
+            let restarts = self.unread_since_ms.is_some() || !session.authenticated;
+            shared.times.note_input(socket.input.len(), restarts);
+        }
     }
 
     /// Counts the latencies of a batch that has run, and reports the batch if its requests were fast but had to wait for their turn.

@@ -70,7 +70,11 @@ fn write_hot_keys(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
 fn write_forecast(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     let forecast = snapshot.node.memory.analysis.forecast.lock().clone();
     let name = "annulet_forecast_reads";
-    exposition.family(name, Kind::Gauge, "Recent lookups, whose weight halves each hour");
+    exposition.family(
+        name,
+        Kind::Gauge,
+        "Lookups per second, as the weight of this node in the forecast",
+    );
     exposition.sample(name, &[], forecast.reads);
     let name = "annulet_forecast_hits";
     let help = "How many of those lookups would hit in a cluster of this size; NaN if unknown";

@@ -17,7 +17,7 @@ const HALF_LIFE_MS: u64 = 3_600_000;
 /// How often the counts fade.
 const FADE_INTERVAL_MS: u64 = 10_000;
 /// The number of sampled reads between two checks for warm caches. A forecast needs this many after its cache became warm.
-const WINDOW_READS: f64 = 500.0;
+const WINDOW_READS: f64 = 1000.0;
 /// A cache that never fills is warm when this multiple of its size has been written.
 const TURNOVERS: f64 = 3.0;
 /// A cache is also warm if less than this share of the reads is for keys that the simulation has not seen before.
@@ -25,7 +25,7 @@ const FIRST_READS_SHARE_MAX: f64 = 0.005;
 /// Such a cache stays warm up to this share.
 const FIRST_READS_SHARE_WARM_MAX: f64 = 0.05;
 /// A forecast needs this many sampled keys, unless all keys fit.
-const KEYS_MIN: usize = 64;
+const KEYS_MIN: usize = 128;
 /// There is no forecast if the real cache misses more than this many times as many evicted keys as the simulation.
 const DISCREPANCY_MAX: f64 = 2.0;
 /// Misses below this share of all reads are ignored.

@@ -11,7 +11,7 @@ use annulet_store::{Db, EvictableKeys, KeyEvent, KeySampler, KeyState};
 /// The most keys that are remembered.
 const RECORDS_MAX: usize = 8192;
 /// One in this many keys is sampled at first. The sample only gets sparser, so this bounds the cost per request.
-const WEIGHT_MIN: u32 = 48;
+const WEIGHT_MIN: u32 = 24;
 /// How often expired keys are removed from the caches, in milliseconds.
 const EXPIRY_INTERVAL_MS: u64 = 1000;
 /// A key takes at most 1/16 of the cache of the present size, so that one large key in the sample does not empty it.

@@ -69,15 +69,31 @@ pub(super) fn draw(memory: &Memory) -> StoredKeys {
             true => &[(0..large_bytes, wanted), (large_bytes..u64::MAX, wanted * LARGE_KEY_SEARCH)],
             false => &[(0..u64::MAX, wanted)],
         };
+        let mut drawn = [Vec::new(), Vec::new()];
         for db in databases {
-            for (sizes, wanted) in passes {
+            for ((sizes, wanted), drawn) in passes.iter().zip(&mut drawn) {
                 let (found, examined) = scan(memory, slot, db, sizes, *wanted as usize);
                 let weight = keys / examined.max(1) as f64 / probability;
-                samples.extend(found.into_iter().map(|sample| KeySample { weight, ..sample }));
+                drawn.extend(found.into_iter().map(|sample| KeySample { weight, ..sample }));
             }
         }
+        // A large key stands for further ones only as far as the slot has memory for them.
+        let [small, mut large] = drawn;
+        let left_bytes = bytes as f64 / probability - estimated_bytes(&small);
+        let factor = (left_bytes / estimated_bytes(&large).max(1.0)).min(1.0);
+        large.iter_mut().for_each(|it| it.weight = (it.weight * factor).max(1.0));
+        samples.extend(small.into_iter().chain(large));
     }
     StoredKeys { samples, key_bytes: total_bytes, busy_bytes }
+}
+
+/// Returns the memory of the keys for which the samples stand.
+fn estimated_bytes(samples: &[KeySample]) -> f64 {
+    let bytes = |sample: &KeySample| match sample.observation {
+        Observation::Stored { bytes, .. } => sample.weight * bytes as f64,
+        Observation::Read { .. } | Observation::Miss(_) => 0.0,
+    };
+    samples.iter().map(bytes).sum()
 }
 
 /// Examines about `wanted` entries of a slot. Returns those of `db` whose bytes are in `sizes`, and the number of examined entries.

@@ -121,6 +121,13 @@ impl RequestTimes {
         }
     }
 
+    /// Lets the time of all unfinished requests begin anew. They may be waiting for the client to read earlier replies.
+    #[cold]
+    pub(crate) fn restart_waiting(&self) {
+        let now_nanos = clock::boot_nanos();
+        self.waiting.borrow_mut().iter_mut().for_each(|(_, read_nanos)| *read_nanos = now_nanos);
+    }
+
     /// Leaves up to `nanos` of an intended wait out of the latency of the running barrier command, such as BLPOP.
     pub(crate) fn exclude_wait(&self, nanos: u64) {
         if let Some((_, read_nanos)) = self.waiting.borrow_mut().back_mut() {
