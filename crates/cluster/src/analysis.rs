@@ -364,6 +364,7 @@ mod tests {
             forecast: NodeForecast {
                 nodes,
                 replicas,
+                evidence: 1e3,
                 reads: 1e3,
                 hits: 300.0,
                 curve,

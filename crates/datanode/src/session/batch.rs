@@ -201,8 +201,8 @@ impl ConnectionLoop {
     #[inline(always)]
     fn time_input(&self) {
         let Connection { shared, session, socket, .. } = &self.connection;
-        if self.unread_since_ms.is_some() {
-            shared.times.restart_waiting();
+        if let Some(since_ms) = self.unread_since_ms {
+            shared.times.exclude_unread_time(since_ms);
         }
         if !socket.input.is_empty() {
             // A client that has sent wrong passwords is delayed on purpose.

@@ -58,6 +58,8 @@ pub(crate) struct RequestTimes {
     reported_batch_nanos: Cell<u64>,
     /// The runs that wait for a reply, the oldest first, each with the time at which it was read.
     waiting: RefCell<VecDeque<(RequestRun, u64)>>,
+    /// Up to this time, the wait for the client has been left out already.
+    excluded_until_nanos: Cell<u64>,
     /// From this millisecond on, the oldest waiting request may be slow.
     slow_at_ms: Cell<u64>,
 }
@@ -121,11 +123,15 @@ impl RequestTimes {
         }
     }
 
-    /// Lets the time of all unfinished requests begin anew. They may be waiting for the client to read earlier replies.
+    /// Leaves the time since `since_ms` out of the latency of all unfinished requests. The client has read none of its replies since
+    /// then, so these requests may have waited for it.
     #[cold]
-    pub(crate) fn restart_waiting(&self) {
+    pub(crate) fn exclude_unread_time(&self, since_ms: u64) {
         let now_nanos = clock::boot_nanos();
-        self.waiting.borrow_mut().iter_mut().for_each(|(_, read_nanos)| *read_nanos = now_nanos);
+        let since_nanos = self.excluded_until_nanos.replace(now_nanos).max(since_ms * 1_000_000);
+        for (_, read_nanos) in self.waiting.borrow_mut().iter_mut() {
+            *read_nanos = now_nanos.min(*read_nanos + now_nanos.saturating_sub(since_nanos));
+        }
     }
 
     /// Leaves up to `nanos` of an intended wait out of the latency of the running barrier command, such as BLPOP.
