@@ -3,38 +3,66 @@
 //! The node to which the client is connected records each request once, when its reply is final. So a request counts as one
 //! call however often it was tried, and into however many parts it was split.
 
+use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Limits, Progress, RequestParser};
-use bytes::BufMut;
+use bytes::BytesMut;
 
 use crate::node::Node;
 use crate::pubsub::monitor;
-use crate::state::stats::{CallCount, CallReport, SlowCall, write_excerpt};
+use crate::state::stats::{CallCount, CallReport, SlowCall, Timing};
+
+/// A held reply keeps this many bytes of its request for the slow log.
+const EXCERPT_BYTES_MAX: usize = 320;
 
 /// The arguments of a request, which only the slow log needs.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestArgs<'a> {
     Parsed(Args<'a>),
     Encoded(&'a [u8]),
-    /// The output of [`write_excerpt`].
+    /// The output of [`write_excerpt`](Self::write_excerpt).
     Excerpt(&'a [u8]),
 }
 
 impl RequestArgs<'_> {
-    /// Appends the [excerpt](write_excerpt) of the request.
-    pub(crate) fn write_excerpt(self, out: &mut impl BufMut) {
+    /// Appends the first [`EXCERPT_BYTES_MAX`] bytes of the encoded request.
+    #[inline]
+    pub(crate) fn write_excerpt(self, out: &mut BytesMut) {
         match self {
-            Self::Parsed(args) => write_excerpt(args, out),
-            Self::Excerpt(excerpt) => out.put_slice(excerpt),
-            Self::Encoded(request) => {
-                let mut parser = RequestParser::new(Limits::default());
-                if let Ok(Progress::Request { .. }) = parser.parse(request) {
-                    write_excerpt(parser.args(request), out);
-                }
+            Self::Encoded(bytes) | Self::Excerpt(bytes) => {
+                out.extend_from_slice(&bytes[..bytes.len().min(EXCERPT_BYTES_MAX)])
             }
+            Self::Parsed(args) => encode_excerpt(args, out),
+        }
+    }
+
+    /// Describes the request for the slow log.
+    pub(crate) fn to_slow_call(self, timing: Timing) -> SlowCall {
+        let mut parser = RequestParser::new(Limits::default());
+        match self {
+            Self::Parsed(args) => SlowCall::new(args, timing),
+            Self::Encoded(request) if let Ok(Progress::Request { .. }) = parser.parse(request) => {
+                SlowCall::new(parser.args(request), timing)
+            }
+            Self::Encoded(bytes) | Self::Excerpt(bytes) => SlowCall::of_excerpt(bytes, timing),
+        }
+    }
+}
+
+#[cold]
+fn encode_excerpt(args: Args<'_>, out: &mut BytesMut) {
+    let end = out.len() + EXCERPT_BYTES_MAX;
+    // Writing to memory does not fail.
+    let _ = write!(out, "*{}\r\n", args.len());
+    for word in args.iter() {
+        let _ = write!(out, "${}\r\n", word.len());
+        out.extend_from_slice(&word[..word.len().min(EXCERPT_BYTES_MAX)]);
+        out.extend_from_slice(b"\r\n");
+        if out.len() >= end {
+            return out.truncate(end);
         }
     }
 }

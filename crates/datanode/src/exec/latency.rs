@@ -12,7 +12,7 @@ use super::accounting::RequestArgs;
 use crate::node::Node;
 use crate::state::stall::Stall;
 use crate::state::stats::{
-    CallReport, Cause, CauseKind, EXPLAINED_MS_MIN, LoggedCause, SlowCall, write_excerpt,
+    CallReport, Cause, CauseKind, EXPLAINED_MS_MIN, LoggedCause, SlowCall, Timing,
 };
 
 /// What is known about the execution of a request's command.
@@ -102,16 +102,14 @@ pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
         }
     };
     if is_logged {
-        let mut excerpt = Vec::new();
-        if spec.flags.contains(Flags::SKIP_SLOW_LOG) {
+        let timing = Timing { nanos, weight: 1 };
+        let call = if spec.flags.contains(Flags::SKIP_SLOW_LOG) {
             // The arguments are internal, or secret.
-            let name = OwnedArgs::from_iter([spec.name.to_ascii_uppercase()]);
-            write_excerpt(name.as_args(), &mut excerpt);
+            SlowCall::new(OwnedArgs::from_iter([spec.name.to_ascii_uppercase()]).as_args(), timing)
         } else {
-            request.args.write_excerpt(&mut excerpt);
-        }
+            request.args.to_slow_call(timing)
+        };
         let client = node.clients.address_and_name(request.client_id).unwrap_or_default();
-        let call = SlowCall::from_excerpt(&excerpt, micros);
         let cause = cause.map(|cause| LoggedCause { cause, has_waited });
         stats.slow_log.add(call, now_seconds, client, cause);
     }

@@ -36,9 +36,7 @@ pub(crate) use self::report::{
 };
 use self::sharding_refusals::ShardingRefusals;
 use self::slot_loads::SlotLoads;
-pub(crate) use self::slow_log::{
-    LoggedCause, SlowCall, SlowLog, password_predicate, write_excerpt,
-};
+pub(crate) use self::slow_log::{LoggedCause, SlowCall, SlowLog, password_predicate};
 use super::stall::Stall;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::util::histogram::Histogram;

@@ -55,7 +55,9 @@ pub(crate) fn run_or_queue(
             reply_credit: direct_credit(&connection.shared, spec, slots),
         };
         let not_run = if !connection.shared.replies.borrow().is_empty() {
-            let Err(not_run) = run_behind_replies(connection, node, &call, slots) else { return };
+            let Err(not_run) = run_behind_replies(connection, node, &call, request, slots) else {
+                return;
+            };
             not_run
         } else {
             let mut reply = connection.socket.reply(version);
@@ -70,7 +72,7 @@ pub(crate) fn run_or_queue(
                         }
                         ReplyState::Held(report, hold) => {
                             shared.record(spec, report, reply.since(start));
-                            hold_output(connection, &call, report, hold, start);
+                            hold_output(connection, request, report, hold, start);
                         }
                     }
                     return;
@@ -116,6 +118,7 @@ fn run_behind_replies(
     connection: &Connection,
     node: &Node,
     call: &Call<'_>,
+    request: &Request<'_>,
     slots: &[Slot],
 ) -> Result<(), NotRun> {
     let call = &Call { reply_credit: first_credit(&connection.shared, call.spec, slots), ..*call };
@@ -129,7 +132,7 @@ fn run_behind_replies(
             }
             ReplyState::Held(report, hold) => {
                 connection.shared.record(call.spec, report, &out[start..]);
-                let request = held_request(&connection.shared, call, report);
+                let request = held_request(&connection.shared, request, report);
                 held = Some((request, hold.clone(), SmallVec::from_slice(&out[start..])));
                 out.truncate(start);
             }
@@ -146,12 +149,12 @@ fn run_behind_replies(
 /// Describes a request of the current batch whose reply is held.
 fn held_request<'a>(
     shared: &ConnectionState,
-    call: &Call<'a>,
+    request: &Request<'a>,
     report: &CallReport,
 ) -> HeldRequest<'a> {
     HeldRequest {
-        spec: call.spec,
-        args: RequestArgs::Parsed(call.args),
+        spec: request.spec,
+        args: request.encoded.map_or(RequestArgs::Parsed(request.args), RequestArgs::Encoded),
         execution: Execution::of(report),
         ran_ms: shared.times.batch_nanos.get() / 1_000_000,
     }
@@ -162,13 +165,13 @@ fn held_request<'a>(
 #[inline(never)]
 fn hold_output(
     connection: &mut Connection,
-    call: &Call<'_>,
+    request: &Request<'_>,
     report: &CallReport,
     hold: &Hold,
     start: usize,
 ) {
     // A write has checked the size of its reply before it changed anything.
-    let bytes_max = if call.spec.is_write() {
+    let bytes_max = if request.spec.is_write() {
         usize::MAX
     } else {
         connection.shared.node.memory.read_reply_bytes_max()
@@ -178,7 +181,7 @@ fn hold_output(
         connection.socket.reply(connection.session.version).error(&reply_too_large());
     }
     let reply_index = connection.shared.reserve_reply();
-    let request = held_request(&connection.shared, call, report);
+    let request = held_request(&connection.shared, request, report);
     connection.shared.hold(reply_index, request, hold, &connection.socket.output[start..]);
     connection.socket.truncate_output(start);
 }

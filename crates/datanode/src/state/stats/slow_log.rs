@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use annulet_commands::{Flags, SlowLogEntry, Spec, command_name, find};
-use annulet_resp::Args;
-use bytes::{Buf, BufMut};
+use annulet_resp::{Args, OwnedArgs};
 use parking_lot::Mutex;
 
 use super::{Cause, Timing};
+use crate::util::parse::number;
 
 /// Number of words of a request that are kept, and bytes of each.
 const WORDS_MAX: usize = 32;
@@ -67,27 +67,25 @@ pub(crate) struct SlowCall {
 
 impl SlowCall {
     pub(crate) fn new(args: Args<'_>, timing: Timing) -> Self {
-        let mut excerpt = Vec::new();
-        write_excerpt(args, &mut excerpt);
-        Self::from_excerpt(&excerpt, timing.mean_nanos() / 1000)
+        let args = shortened(args, args.len(), |index| args.at(index).len());
+        Self { micros: timing.mean_nanos() / 1000, args }
     }
 
-    /// Describes the request of an [excerpt](write_excerpt), and notes what is left out, as Redis does.
-    pub(crate) fn from_excerpt(mut excerpt: &[u8], micros: u64) -> Self {
-        let count = excerpt.try_get_u32_le().unwrap_or(0) as usize;
-        let mut args = Vec::new();
-        while let Ok(length) = excerpt.try_get_u32_le().map(|it| it as usize)
-            && let Some(word) = excerpt.split_off(..length.min(WORD_BYTES_MAX))
-        {
-            args.push(match length - word.len() {
-                0 => word.to_vec(),
-                more => [word, format!("... ({more} more bytes)").as_bytes()].concat(),
-            });
+    /// Describes a request of which only the beginning of its RESP encoding was kept.
+    pub(crate) fn of_excerpt(mut excerpt: &[u8], timing: Timing) -> Self {
+        fn header(rest: &mut &[u8]) -> Option<usize> {
+            let line = rest.split_off(..=rest.iter().position(|it| *it == b'\n')?)?;
+            number(line.get(1..)?.trim_ascii_end())
         }
-        if args.len() < count {
-            args.push(format!("... ({} more arguments)", count - args.len()).into_bytes());
+        let count = header(&mut excerpt).unwrap_or(0);
+        let mut words = Vec::new();
+        while let Some(length) = header(&mut excerpt) {
+            words.push((&excerpt[..length.min(excerpt.len())], length));
+            excerpt = excerpt.get(length.saturating_add(2)..).unwrap_or_default();
         }
-        Self { micros, args }
+        let args = OwnedArgs::from_iter(words.iter().map(|(word, _)| word));
+        let args = shortened(args.as_args(), count, |index| words[index].1);
+        Self { micros: timing.mean_nanos() / 1000, args }
     }
 }
 
@@ -156,21 +154,31 @@ impl SlowLog {
     }
 }
 
-/// Appends as much of a request as the slow log shows, without passwords. That is the number of its words, and the length and the
-/// beginning of each of the first words.
-pub(crate) fn write_excerpt(args: Args<'_>, out: &mut impl BufMut) {
-    let kept = if args.len() > WORDS_MAX { WORDS_MAX - 1 } else { args.len() };
-    let may_be_password = password_predicate(args);
-    out.put_u32_le(args.len() as u32);
-    for index in 0..kept {
-        let word = match index {
-            0 => command_name(args),
-            _ if may_be_password(index) => b"(redacted)",
-            _ => args.at(index),
-        };
-        out.put_u32_le(word.len() as u32);
-        out.put_slice(&word[..word.len().min(WORD_BYTES_MAX)]);
+/// Copies the beginning of a request, and notes what is left out, as Redis does. The request has `count` words of these `length`s, of
+/// which `args` may have only the beginning.
+fn shortened(args: Args<'_>, count: usize, length: impl Fn(usize) -> usize) -> Vec<Vec<u8>> {
+    if args.is_empty() {
+        return Vec::new();
     }
+    let kept = args.len().min(if count > WORDS_MAX { WORDS_MAX - 1 } else { count });
+    let word = |word: &[u8], length: usize| {
+        let word = &word[..word.len().min(WORD_BYTES_MAX)];
+        match length - word.len() {
+            0 => word.to_vec(),
+            more => [word, format!("... ({more} more bytes)").as_bytes()].concat(),
+        }
+    };
+    let may_be_password = password_predicate(args);
+    let shown = |index| match index {
+        0 => word(command_name(args), command_name(args).len()),
+        _ if may_be_password(index) => b"(redacted)".to_vec(),
+        _ => word(args.at(index), length(index)),
+    };
+    let mut words: Vec<Vec<u8>> = (0..kept).map(shown).collect();
+    if kept < count {
+        words.push(format!("... ({} more arguments)", count - kept).into_bytes());
+    }
+    words
 }
 
 /// Returns a function that tells whether the argument at an index, which is not 0, may be a password.
@@ -244,6 +252,15 @@ mod tests {
             let call = SlowCall::new(args.as_args(), Timing::default());
             assert_eq!(call.args.join(&b' '), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn an_excerpt_says_what_it_lacks_wherever_it_ends() {
+        let request = b"*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n$2\r\nNX\r\n";
+        let shown = |end| SlowCall::of_excerpt(&request[..end], Timing::default()).args.join(&b' ');
+        assert_eq!(shown(request.len()), b"SET k value NX");
+        assert_eq!(shown(26), b"SET k va... (3 more bytes) ... (1 more arguments)");
+        (0..request.len()).for_each(|end| drop(shown(end)));
     }
 
     #[test]
