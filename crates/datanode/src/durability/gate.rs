@@ -68,8 +68,8 @@ impl GateRegistration {
 
 impl LockedGate {
     fn step(&mut self, event: GateEvent) {
-        // Waking only puts the task into its runtime's queue, and the runtime never calls the gate with that queue locked.
         let stream = if let GateEvent::Acknowledged { stream, .. } = event { stream } else { 0 };
+        // Waking only puts the task into its runtime's queue, and the runtime never calls the gate with that queue locked.
         self.gate.step(event, |(waker, woken_by), _| {
             woken_by.store(stream, Relaxed);
             self.wake_count += 1;

@@ -94,7 +94,7 @@ pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
     if let Some(cause) = &cause {
         stats.delays.count(cause, request.count, micros, now_ms);
     }
-    // The commands within EXEC are logged instead of it, but they do not show its wait.
+    // Redis logs the commands of a transaction instead of EXEC. Their entries would not show a wait, so an EXEC that has waited is logged.
     let is_logged = match waited_for {
         None => execution != Execution::Rejected && !spec.flags.contains(Flags::SKIP_SLOW_LOG),
         Some(_) => {

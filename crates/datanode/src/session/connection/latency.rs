@@ -19,7 +19,7 @@ use crate::state::stats::CallReport;
 
 /// At most this many runs of a connection wait for a reply. Further runs count as finished at once, with too low a latency.
 const WAITING_RUNS_MAX: usize = 2048;
-/// A connection remembers this many times at which it has read requests that cannot start yet.
+/// While its requests cannot start, a connection keeps the timestamps of at most this many reads.
 const READS_MAX: usize = 256;
 /// A connection whose replies are all ready keeps the memory for this many runs.
 const KEPT_RUNS_MAX: usize = 16;
@@ -65,8 +65,8 @@ pub(crate) struct RequestTimes {
 }
 
 impl RequestTimes {
-    /// Gives the present time to the bytes of the input that have none yet. `input_bytes` is the length of the input. With `restarts`,
-    /// all bytes get the present time, because it is the client's own fault that they have waited.
+    /// Records that the new bytes of the input were read now. `input_bytes` is the length of the input. If `restarts` is true, the
+    /// older bytes count as read now too, because the client itself has made them wait.
     #[inline]
     pub(crate) fn note_input(&self, input_bytes: usize, restarts: bool) {
         let now_nanos = clock::boot_nanos();
@@ -139,7 +139,7 @@ impl RequestTimes {
         if let Some((_, read_nanos)) = self.waiting.borrow_mut().back_mut() {
             *read_nanos = read_nanos.saturating_add(nanos).min(clock::boot_nanos());
         }
-        // The requests behind it are meant to wait too.
+        // The pipelined requests behind the command have waited on purpose too.
         self.consume(usize::MAX);
     }
 
@@ -198,6 +198,7 @@ impl ConnectionState {
                 spec,
                 args: RequestArgs::Parsed(args),
                 read_nanos: read_nanos.get(),
+                // The first request has run, but it may be logged only for its wait, like a rejected request.
                 execution: Execution::Rejected,
                 count,
             };
