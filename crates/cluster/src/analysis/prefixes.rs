@@ -13,7 +13,7 @@ use super::MissReason;
 const KEYS_MIN: usize = 10;
 /// A token is shown only if its keys make up at least this share of their database, by count, memory, reads or misses.
 const SHARE_MIN: f64 = 0.01;
-/// A longer token with a digit is never shown, because it may be a secret.
+/// A longer word with a digit is never shown in full, because it may be a secret.
 const SHORT_TOKEN_BYTES_MAX: usize = 7;
 /// A node reports at most this many prefixes.
 const PREFIXES_MAX: usize = 64;
@@ -179,11 +179,14 @@ fn split<'s>(
     let merged = merged.ends_with('*').then_some(merged);
     // A word after `*` and a space or a hyphen is probably a part of some free text, such as a search term.
     let is_in_text = merged.is_some() && prefix.ends_with([' ', '-', '+', '%']);
+    // The letters before a number, as in `user17`, are a token of their own. They count for the length of the word.
+    let letters = prefix.bytes().rev().take_while(u8::is_ascii_alphabetic).count();
     let mut groups = Vec::new();
     let mut others = Vec::new();
     for (token, samples) in by_token {
         // A number is an id, unless most keys have it, like the version in `:1:`. A short word such as `s3` is no id.
-        let is_id = token.iter().any(u8::is_ascii_digit) && token.len() > SHORT_TOKEN_BYTES_MAX
+        let is_id = token.iter().any(u8::is_ascii_digit)
+            && letters + token.len() > SHORT_TOKEN_BYTES_MAX
             || token.iter().all(u8::is_ascii_digit) && 2 * samples.len() <= count;
         if !is_id
             && !is_in_text
@@ -300,14 +303,18 @@ pub(super) mod tests {
 
     #[test]
     fn addresses_and_tokens_are_hidden_although_many_keys_share_them() {
-        let keys =
-            ["mail:alice.smith%40example.com:#", "rate:4eC39HqLyjWDarjtT1:#", "to:sean.o'x@a.ie:#"];
+        let keys = [
+            "mail:alice.smith%40example.com:#",
+            "rate:4eC39HqLyjWDarjtT1:#",
+            "to:sean.o'x@a.ie:#",
+            "try:Summer2024:#",
+        ];
         let samples = keys
             .iter()
             .flat_map(|key| (0..50).map(|it| stored(&key.replace('#', &it.to_string()), 9)));
         let rows = group_by_prefix(&Vec::from_iter(samples));
         let names = BTreeSet::from_iter(rows.into_iter().filter_map(|(name, _)| Some(name?.1)));
-        assert_eq!(Vec::from_iter(names), ["mail:*", "rate:*", "to:*"]);
+        assert_eq!(Vec::from_iter(names), ["mail:*", "rate:*", "to:*", "try:Summer*"]);
     }
 
     #[test]
