@@ -196,7 +196,7 @@ impl MissShares {
     fn of(counts: &PrefixCounts) -> Option<Self> {
         let total: f64 = counts.misses.iter().sum();
         let [evicted, expired, deleted, unknown] = counts.misses.map(|it| it / total);
-        (counts.missed_keys >= MISSED_KEYS_MIN).then_some(Self {
+        (counts.missed_keys >= MISSED_KEYS_MIN && total > 0.0).then_some(Self {
             evicted,
             expired,
             deleted,
@@ -299,7 +299,8 @@ impl Analysis {
             keys: counts.keys.round() as u64,
             memory_bytes: counts.bytes as u64,
             memory_share: counts.bytes / whole.bytes.max(1.0),
-            hit_ratio: (counts.read_samples >= SAMPLES_MIN).then(|| counts.hits / counts.reads),
+            hit_ratio: (counts.read_samples >= SAMPLES_MIN && counts.reads > 0.0)
+                .then(|| counts.hits / counts.reads),
             without_ttl_share: (counts.keys > 0.0).then(|| counts.keys_without_ttl / counts.keys),
             misses: MissShares::of(&counts),
         };
@@ -404,6 +405,15 @@ mod tests {
         let started = Analysis::merge(&[answer(2, 0), ("b".to_owned(), Some(new))]);
         assert_eq!((started.forecast, started.notes), (None, vec![ForecastGap::Started.note()]));
         assert_eq!(Analysis::merge(&[]).forecast, None);
+    }
+
+    #[test]
+    fn reads_whose_weight_has_faded_to_nothing_give_no_ratios() {
+        let (id, mut analysis) = answer(1, 0);
+        let (_, counts) = &mut analysis.as_mut().unwrap().prefixes[0];
+        (counts.read_samples, counts.missed_keys) = (SAMPLES_MIN, MISSED_KEYS_MIN);
+        let row = &Analysis::merge(&[(id, analysis)]).prefixes[0];
+        assert_eq!((row.hit_ratio, row.misses.is_none()), (None, true));
     }
 
     #[test]
