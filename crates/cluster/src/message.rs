@@ -19,7 +19,7 @@ pub use load::{
     DatabaseLoad, DiskSpace, Load, RecentErrors, ShardingRefusal, SlotSize, UnevictableMemory,
 };
 pub use member_update::MemberUpdate;
-pub use migration_order::MigrationOrder;
+pub use migration_order::{MigrationOrder, Overcommit};
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
 pub use traffic::{HotKey, Traffic};

@@ -17,13 +17,31 @@ pub struct MigrationOrder {
     pub target: NodeRef,
     /// The slots of the batch.
     pub slots: SlotSet,
-    /// Bytes by which the target may exceed its memory limit, so that a drain loses no keys.
+    /// How far the target may exceed its memory limit, so that a drain loses no keys.
     #[serde(default)]
-    pub overcommit_bytes: u64,
+    pub overcommit: Overcommit,
     /// Whether the target is to accept the slots although its spill file is unwritable: they would be lost otherwise.
     #[serde(default)]
     pub is_urgent: bool,
     /// Whether the target may evict keys to make room for evictable keys. Otherwise they must fit into its free memory.
     #[serde(default)]
     pub may_evict: bool,
+}
+
+/// How far the target of a migration may exceed its memory limit. The default is not at all.
+///
+/// The target works out the fraction itself, because its limit may have changed since its last heartbeat.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Overcommit {
+    /// The target may add its limit divided by this number. With 0, it adds no fraction.
+    pub divisor: u64,
+    /// The target may add this many bytes as well.
+    pub bytes: u64,
+}
+
+impl Overcommit {
+    /// Returns the bytes by which a node may exceed a limit of `limit_bytes`.
+    pub fn above(self, limit_bytes: u64) -> u64 {
+        limit_bytes.checked_div(self.divisor).unwrap_or(0).saturating_add(self.bytes)
+    }
 }

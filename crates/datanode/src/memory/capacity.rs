@@ -1,7 +1,7 @@
 //! The capacity of a node for slots of other nodes. Only unevictable keys count: the others make room when slots arrive.
 //! Spilled values count like those in memory, and the spill file adds to the limit.
 
-use annulet_cluster::message::{SlotSize, UnevictableMemory};
+use annulet_cluster::message::{Overcommit, SlotSize, UnevictableMemory};
 use annulet_net::process;
 use annulet_ring::Slot;
 use annulet_store::{Db, DbKind, EvictableKeys, EvictionRule};
@@ -78,12 +78,19 @@ impl<'a> ImportCapacity<'a> {
         allocated.max(memory.used_bytes()) > system_bytes(levels::SYSTEM_EXHAUSTED)
     }
 
-    /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has. Must not
+    /// Returns the bytes that unevictable keys may take. Must not be called with a locked slot.
+    pub(crate) fn limit_bytes(&self) -> u64 {
+        self.limit_bytes_with(Overcommit::default())
+    }
+
+    /// Returns the bytes that unevictable keys may take, with as much of `overcommit` as the system has. Must not
     /// be called with a locked slot.
-    pub(crate) fn limit_bytes(&self, overcommit_bytes: u64) -> u64 {
+    pub(crate) fn limit_bytes_with(&self, overcommit: Overcommit) -> u64 {
+        // If the spill file is unwritable, all overcommit stays in memory, so the file's size must not increase it.
+        let spill_bytes = if spill::is_unwritable(self.memory) { 0 } else { self.spill_bytes };
         let memory = self
             .limit_bytes
-            .saturating_add(overcommit_bytes)
+            .saturating_add(overcommit.above(self.limit_bytes.saturating_add(spill_bytes)))
             .min(system_bytes(levels::SYSTEM_LIMIT));
         memory.saturating_add(self.disk_limit_bytes())
     }

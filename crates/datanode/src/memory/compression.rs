@@ -306,7 +306,7 @@ pub(crate) fn saved_bytes_max(memory: &Memory) -> u64 {
 /// Returns whether neither eviction nor spilling can make room. May lock all slots, one after another.
 fn is_full_of_unevictable_keys(memory: &Memory) -> bool {
     let capacity = ImportCapacity::of(memory);
-    capacity.used_bytes() >= capacity.limit_bytes(0)
+    capacity.used_bytes() >= capacity.limit_bytes()
 }
 
 impl CompressionWork {
@@ -523,7 +523,7 @@ pub(crate) fn check_settings(memory: &Memory, new: &Config) -> Result<(), Decomp
         needed_bytes += bytes;
         grows |= bytes > 0 && figures.saved_bytes > 0;
     }
-    let limit_bytes = capacity.limit_bytes(0);
+    let limit_bytes = capacity.limit_bytes();
     if !grows || needed_bytes <= limit_bytes {
         return Ok(());
     }

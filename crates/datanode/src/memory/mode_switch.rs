@@ -78,7 +78,7 @@ impl Memory {
         let used_bytes = self.content_bytes();
         // The unsharded databases cannot use the reserve of the sharded ones.
         let reserve = if old.is_unsharded() { 0 } else { levels::RESERVE.of(self.max()) };
-        let limit_bytes = capacity.limit_bytes(0).saturating_sub(reserve);
+        let limit_bytes = capacity.limit_bytes().saturating_sub(reserve);
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let process_room = signed(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
             - signed(process::resident_bytes());

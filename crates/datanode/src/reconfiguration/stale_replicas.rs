@@ -32,7 +32,7 @@ pub(super) fn may_keep(node: &Node, view: &View) -> bool {
 
 fn has_room(node: &Node) -> bool {
     let capacity = ImportCapacity::of(&node.memory).without_eviction();
-    let limit = capacity.limit_bytes(0);
+    let limit = capacity.limit_bytes();
     capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst)
         <= levels::STALE_REPLICAS.of(limit)
 }

@@ -10,7 +10,7 @@ use super::limits::{
     BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET, MIGRATION_OVERDUE_MS,
     SLOTS_PER_HANDOVER_BATCH_MAX, slots_per_batch,
 };
-use crate::coordinator::planner::memory::overcommit_bytes;
+use crate::coordinator::planner::memory::overcommit;
 use crate::coordinator::state::{Cluster, Leader, Member, MigrationBatch, Reason, Route};
 use crate::message::{AttemptId, MigrationKind, MigrationOrder, ToNode};
 
@@ -113,7 +113,7 @@ fn order_batch(
         return;
     };
     let Some(link) = source.link else { return };
-    let overcommit_bytes = overcommit_bytes(
+    let overcommit = overcommit(
         leader.cluster,
         &leader.plan.placement,
         [source, target],
@@ -144,7 +144,7 @@ fn order_batch(
         kind,
         target: target.clone(),
         slots: slots.clone(),
-        overcommit_bytes,
+        overcommit,
         is_urgent,
         may_evict,
     });

@@ -11,7 +11,7 @@ use annulet_ring::{NodeId, Slot, SlotSet};
 use super::bin_packing::{BinPacking, NodeBin, PackingOptions, SizedSlot};
 use super::facts::{Facts, Layout, Owners, with_owners};
 use crate::coordinator::state::{Cluster, Member, Placement, Reason};
-use crate::message::{MigrationKind, SlotSize};
+use crate::message::{MigrationKind, Overcommit, SlotSize};
 use crate::migration::FULL_SYNC_HEADROOM_SHARE;
 
 /// During a drain a target tolerates 1/8 above its limit: slots grow, and a copy may be laid out less tightly.
@@ -252,24 +252,24 @@ fn drain_excess_bytes(facts: &Facts<'_>, sizes: &SlotSizes<'_>) -> Option<u64> {
     facts.cluster.draining().into_iter().map(excess).max()
 }
 
-/// Returns by how many bytes `target` may exceed its limit for `slots` of `source`. That is allowed in a drain that can succeed, or
+/// Returns how far `target` may exceed its limit for `slots` of `source`. That is allowed in a drain that can succeed, or
 /// whose keys would be lost otherwise. A node that has returned may also use the headroom that a full sync normally leaves.
-pub(crate) fn overcommit_bytes(
+pub(crate) fn overcommit(
     cluster: &Cluster,
     placement: &Placement,
     [source, target]: [&Member; 2],
     (kind, reason): (MigrationKind, Reason),
     slots: &SlotSet,
-) -> u64 {
+) -> Overcommit {
     // The drain has to wait for these migrations, or competes with them for the same memory.
     let is_needed = reason <= Reason::MissingReplica && !cluster.draining().is_empty();
     if !is_needed || !placement.unplaced.is_empty() && !source.load.is_stopping {
-        // The target adds these bytes to its limit and then subtracts 1/16, so it may fill exactly its limit.
-        let headroom = target.load.unevictable.limit_bytes / (FULL_SYNC_HEADROOM_SHARE - 1);
-        return if (kind, reason) == (MigrationKind::FullSync, Reason::Return) {
-            headroom
-        } else {
-            0
+        return match (kind, reason) {
+            // The target adds 1/15 to its limit and then subtracts 1/16, so it may fill exactly its limit.
+            (MigrationKind::FullSync, Reason::Return) => {
+                Overcommit { divisor: FULL_SYNC_HEADROOM_SHARE - 1, bytes: 0 }
+            }
+            _ => Overcommit::default(),
         };
     }
     // The limit for unevictable keys includes the spill file. If that is unwritable, all overcommit stays in memory.
@@ -281,7 +281,8 @@ pub(crate) fn overcommit_bytes(
     let large = source.load.unevictable.large_slots.iter();
     let moving = large.filter(|size| slots.contains(size.slot));
     let evictable = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
-    limit / OVERCOMMIT_SHARE + placement.excess_bytes.min(limit) + evictable.min(BYTES_MAX)
+    let bytes = placement.excess_bytes.min(limit) + evictable.min(BYTES_MAX);
+    Overcommit { divisor: OVERCOMMIT_SHARE, bytes }
 }
 
 /// Returns a member's room for unevictable keys, in bytes. One that has not reported it is expected to take anything.

@@ -96,8 +96,7 @@ impl SizedCluster {
     }
 
     fn answer(&mut self, name: &str, message: ToNode) {
-        let ToNode::Migrate(MigrationOrder { attempt, target, slots, overcommit_bytes, .. }) =
-            message
+        let ToNode::Migrate(MigrationOrder { attempt, target, slots, overcommit, .. }) = message
         else {
             return;
         };
@@ -110,7 +109,8 @@ impl SizedCluster {
         let is_full = self.full.is_some_and(|name| self.world.node(name) == target);
         let answer = if self.unwritable.is_some_and(|name| self.world.node(name) == target) {
             ToNameNode::Abort { attempt, reason: "unwritable".to_owned(), cause: AbortCause::Other }
-        } else if !is_full && (is_empty || bytes <= 100 * PERCENT + overcommit_bytes) {
+        } else if !is_full && (is_empty || bytes <= 100 * PERCENT + overcommit.above(100 * PERCENT))
+        {
             ToNameNode::Commit { attempt, target, slots: self.world.process(name).at_epoch(&slots) }
         } else {
             self.refusals += 1;

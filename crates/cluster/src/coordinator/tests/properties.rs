@@ -146,8 +146,9 @@ impl RandomCluster {
                     ToNode::Migrate(order) if order.attempt == attempt => Some(order),
                     _ => None,
                 });
-            let MigrationOrder { kind, target, slots, overcommit_bytes, .. } = order.unwrap();
-            let limit = self.limit_bytes(&target.id) + overcommit_bytes;
+            let MigrationOrder { kind, target, slots, overcommit, .. } = order.unwrap();
+            let limit = self.limit_bytes(&target.id);
+            let limit = limit + overcommit.above(limit);
             let needed = self.used_bytes(&target.id)
                 + slots.iter().map(|it| self.slot_bytes(it)).sum::<u64>();
             let fits = match kind {

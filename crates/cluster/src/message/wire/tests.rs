@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::super::{Addresses, MemberInfo, MemberState, MemberUpdate, Registration, SlotsConfig};
 use super::*;
-use crate::message::{MigrationKind, MigrationOrder};
+use crate::message::{MigrationKind, MigrationOrder, Overcommit};
 use crate::policy::{ClusterPolicy, ReplicationMode};
 use crate::settings::Settings;
 
@@ -179,7 +179,7 @@ fn all_to_node() -> Vec<ToNode> {
             target: node("b:2", 5),
             slots: slots(&[1, 2, 3]),
             kind: MigrationKind::FullSync,
-            overcommit_bytes: 9,
+            overcommit: Overcommit { divisor: 8, bytes: 9 },
             is_urgent: true,
             may_evict: true,
         }),

@@ -1,7 +1,7 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
 use annulet_cluster::gate::Ticket;
-use annulet_cluster::message::{AttemptId, CopyVersion, MigrationKind, SlotsAtEpoch};
+use annulet_cluster::message::{AttemptId, CopyVersion, MigrationKind, Overcommit, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
@@ -139,7 +139,7 @@ impl<'a> BatchExport<'a> {
     /// Returns the frame that offers the slots to the target.
     pub(super) fn learn(
         &self,
-        overcommit_bytes: u64,
+        overcommit: Overcommit,
         is_urgent: bool,
         may_evict: bool,
     ) -> ImportOfferFrame {
@@ -154,7 +154,7 @@ impl<'a> BatchExport<'a> {
         let bytes: u64 = offers.iter().map(|offer| offer.bytes).sum();
         ImportOfferFrame {
             attempt: self.attempt,
-            overcommit_bytes,
+            overcommit,
             kind: self.kind,
             is_urgent,
             // Keys that must not be evicted are worth more than those of a cache, so their replica does not wait for free memory.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_cluster::message::{AbortCause, AttemptId, CopyVersion, MigrationKind};
+use annulet_cluster::message::{AbortCause, AttemptId, CopyVersion, MigrationKind, Overcommit};
 use annulet_cluster::migration::ImportReceipt;
 use annulet_resp::{Args, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
@@ -27,8 +27,8 @@ pub(super) struct SlotOffer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
-    /// Bytes by which the target may exceed its memory limit.
-    pub(super) overcommit_bytes: u64,
+    /// How far the target may exceed its memory limit.
+    pub(super) overcommit: Overcommit,
     pub(super) kind: MigrationKind,
     /// Whether the target is to accept the slots although its spill file is unwritable.
     pub(super) is_urgent: bool,
@@ -46,7 +46,7 @@ impl ImportOfferFrame {
         let mut args = vec![
             b"LEARN".to_vec(),
             self.attempt.to_string().into_bytes(),
-            self.overcommit_bytes.to_string().into_bytes(),
+            format!("{}:{}", self.overcommit.divisor, self.overcommit.bytes).into_bytes(),
             kind_word(self.kind).to_vec(),
             u8::from(self.is_urgent).to_string().into_bytes(),
             u8::from(self.may_evict).to_string().into_bytes(),
@@ -77,13 +77,14 @@ impl ImportOfferFrame {
                 offers.push(SlotOffer { slot, epoch, keys, bytes });
             }
         }
-        let overcommit_bytes = number(args.get(2)?)?;
+        let (divisor, bytes) = wire::text(args.get(2)?)?.split_once(':')?;
+        let overcommit = Overcommit { divisor: divisor.parse().ok()?, bytes: bytes.parse().ok()? };
         let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
         let kind = kinds.into_iter().find(|kind| args.get(3) == Some(kind_word(*kind)))?;
         let attempt = decode_attempt(args.get(1)?)?;
         let is_urgent = args.get(4)? == b"1";
         let may_evict = args.get(5)? == b"1";
-        Some(Self { attempt, overcommit_bytes, kind, is_urgent, may_evict, offers })
+        Some(Self { attempt, overcommit, kind, is_urgent, may_evict, offers })
     }
 }
 

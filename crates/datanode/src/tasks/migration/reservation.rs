@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::message::{AbortCause, MigrationKind};
+use annulet_cluster::message::{AbortCause, MigrationKind, Overcommit};
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
@@ -25,8 +25,8 @@ pub(super) struct MemoryReservation<'a> {
     source: Option<NodeRef>,
     slots: SlotSet,
     kind: MigrationKind,
-    /// Bytes by which the node may exceed its limit for this batch.
-    overcommit_bytes: u64,
+    /// How far the node may exceed its limit for this batch.
+    overcommit: Overcommit,
     /// Whether the node may evict keys for this batch.
     may_evict: bool,
     /// Bytes that were granted in all.
@@ -50,7 +50,7 @@ impl<'a> MemoryReservation<'a> {
             source: known.and_then(|offer| view.owner(offer.slot)).cloned(),
             slots: learn.offers.iter().map(|offer| offer.slot).collect(),
             kind: learn.kind,
-            overcommit_bytes: learn.overcommit_bytes,
+            overcommit: learn.overcommit,
             may_evict: learn.may_evict,
             granted_bytes: 0,
             memory_bytes: 0,
@@ -108,7 +108,7 @@ impl<'a> MemoryReservation<'a> {
             return if needs_recheck { self.reserve(0, 0) } else { Ok(()) };
         }
         self.granted_bytes = self.memory_bytes;
-        self.reserve(0, self.capacity().limit_bytes(0) / GROWTH_SHARE)
+        self.reserve(0, self.capacity().limit_bytes() / GROWTH_SHARE)
     }
 
     /// Releases what has not been used.
@@ -135,7 +135,7 @@ impl<'a> MemoryReservation<'a> {
         let was_spilling = spill::is_active(&self.node.memory);
         let capacity = self.capacity();
         self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
-        let mut limit = capacity.limit_bytes(self.overcommit_bytes);
+        let mut limit = capacity.limit_bytes_with(self.overcommit);
         if self.kind == MigrationKind::FullSync {
             // On a node that spills, `limit` includes the spill file, so the lower level would not keep any memory free.
             let relies_on_compression =

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    AbortCause, AttemptId, MigrationKind, MigrationOrder, SlotsAtEpoch, ToNameNode,
+    AbortCause, AttemptId, MigrationKind, MigrationOrder, Overcommit, SlotsAtEpoch, ToNameNode,
 };
 use annulet_cluster::migration::{
     MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource, QUERY_INTERVAL_MS,
@@ -60,8 +60,7 @@ pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
 }
 
 async fn run(node: Arc<Node>, order: MigrationOrder) {
-    let MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent, may_evict } =
-        order;
+    let MigrationOrder { attempt, kind, target, slots, overcommit, is_urgent, may_evict } = order;
     if node.durability.replica.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
         let _ = node
@@ -91,7 +90,7 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
     let stream = MigrationStream {
         node: &node,
         target,
-        overcommit_bytes,
+        overcommit,
         is_urgent,
         may_evict,
         export,
@@ -307,8 +306,8 @@ enum MigrationStreamStep {
 struct MigrationStream<'a> {
     node: &'a Node,
     target: NodeRef,
-    /// Bytes by which the target may exceed its memory limit.
-    overcommit_bytes: u64,
+    /// See [`MigrationOrder::overcommit`].
+    overcommit: Overcommit,
     /// See [`MigrationOrder::is_urgent`].
     is_urgent: bool,
     /// See [`MigrationOrder::may_evict`].
@@ -457,7 +456,7 @@ impl MigrationStream<'_> {
             sequence = cached.sequence;
         }
         self.export
-            .learn(self.overcommit_bytes, self.is_urgent, self.may_evict)
+            .learn(self.overcommit, self.is_urgent, self.may_evict)
             .encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {

@@ -42,7 +42,7 @@ fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet)
             kind,
             target,
             slots,
-            overcommit_bytes: 0,
+            overcommit: Default::default(),
             is_urgent: false,
             may_evict: true,
         },

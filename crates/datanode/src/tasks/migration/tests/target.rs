@@ -1,6 +1,6 @@
 //! Tests of a target whose source is played by the test.
 
-use annulet_cluster::message::MigrationKind;
+use annulet_cluster::message::{MigrationKind, Overcommit};
 
 use super::*;
 use crate::tasks::migration::reservation::MemoryReservation;
@@ -24,7 +24,7 @@ impl FakePeer {
         ImportOfferFrame {
             kind: Default::default(),
             attempt,
-            overcommit_bytes: 0,
+            overcommit: Default::default(),
             is_urgent: false,
             may_evict: true,
             offers,
@@ -275,6 +275,20 @@ async fn a_full_sync_that_may_not_evict_has_to_fit_beside_the_keys_of_a_cache() 
     assert!(!fits(11, false));
 }
 
+#[tokio::test]
+async fn the_overcommit_of_a_drain_is_a_fraction_of_the_limit_that_the_target_has_now() {
+    let maxmemory = "32mb".to_owned();
+    let maxmemory_policy = "noeviction".to_owned();
+    let node = Member::serving(1, Config { maxmemory, maxmemory_policy, ..Config::default() }).node;
+    let fits = |mebibytes, bytes| {
+        let overcommit = Overcommit { divisor: 8, bytes };
+        let learn = ImportOfferFrame { overcommit, ..learn_frame(MigrationKind::Move, mebibytes) };
+        MemoryReservation::new(&node, &learn).is_ok()
+    };
+    assert!(fits(35, 0) && fits(37, 2 << 20));
+    assert!(!fits(37, 0));
+}
+
 /// Returns whether a node can reserve the memory for a slot of this size.
 fn has_room(
     node: &crate::node::Node,
@@ -282,14 +296,19 @@ fn has_room(
     mebibytes: u64,
     may_evict: bool,
 ) -> bool {
+    let learn = ImportOfferFrame { may_evict, ..learn_frame(kind, mebibytes) };
+    MemoryReservation::new(node, &learn).is_ok()
+}
+
+/// Returns the offer of one slot of this size.
+fn learn_frame(kind: MigrationKind, mebibytes: u64) -> ImportOfferFrame {
     let offer = SlotOffer { slot: Slot::LAST, epoch: Epoch(1), keys: 1, bytes: mebibytes << 20 };
-    let learn = ImportOfferFrame {
+    ImportOfferFrame {
         attempt: AttemptId { generation: annulet_ring::Generation(1), number: 1 },
-        overcommit_bytes: 0,
+        overcommit: Default::default(),
         kind,
         is_urgent: false,
-        may_evict,
+        may_evict: true,
         offers: vec![offer],
-    };
-    MemoryReservation::new(node, &learn).is_ok()
+    }
 }
