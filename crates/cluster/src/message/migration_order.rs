@@ -30,18 +30,22 @@ pub struct MigrationOrder {
 
 /// How far the target of a migration may exceed its memory limit. The default is not at all.
 ///
-/// The target works out the fraction itself, because its limit may have changed since its last heartbeat.
+/// The target works out the bytes itself, because its limit may have changed since its last heartbeat.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Overcommit {
     /// The target may add its limit divided by this number. With 0, it adds no fraction.
     pub divisor: u64,
-    /// The target may add this many bytes as well.
-    pub bytes: u64,
+    /// How far a draining node is above its own limit. The target may add as much, but no more than its own limit.
+    pub excess_bytes: u64,
+    /// The evictable keys of the arriving unsharded databases. The target may add them, since it can evict them only after the migration.
+    pub evictable_bytes: u64,
 }
 
 impl Overcommit {
     /// Returns the bytes by which a node may exceed a limit of `limit_bytes`.
     pub fn above(self, limit_bytes: u64) -> u64 {
-        limit_bytes.checked_div(self.divisor).unwrap_or(0).saturating_add(self.bytes)
+        let fraction = limit_bytes.checked_div(self.divisor).unwrap_or(0);
+        let excess = self.excess_bytes.min(limit_bytes);
+        fraction.saturating_add(excess).saturating_add(self.evictable_bytes)
     }
 }

@@ -113,13 +113,8 @@ fn order_batch(
         return;
     };
     let Some(link) = source.link else { return };
-    let overcommit = overcommit(
-        leader.cluster,
-        &leader.plan.placement,
-        [source, target],
-        (kind, reason),
-        &slots,
-    );
+    let overcommit =
+        overcommit(leader.cluster, &leader.plan.placement, source, (kind, reason), &slots);
     // A target whose fault is not known here yet should refuse: the next plan may have a better one.
     let is_urgent = kind == MigrationKind::Move
         && target.is_spill_unwritable()

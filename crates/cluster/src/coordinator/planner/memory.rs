@@ -252,12 +252,12 @@ fn drain_excess_bytes(facts: &Facts<'_>, sizes: &SlotSizes<'_>) -> Option<u64> {
     facts.cluster.draining().into_iter().map(excess).max()
 }
 
-/// Returns how far `target` may exceed its limit for `slots` of `source`. That is allowed in a drain that can succeed, or
+/// Returns how far a target may exceed its limit for `slots` of `source`. That is allowed in a drain that can succeed, or
 /// whose keys would be lost otherwise. A node that has returned may also use the headroom that a full sync normally leaves.
 pub(crate) fn overcommit(
     cluster: &Cluster,
     placement: &Placement,
-    [source, target]: [&Member; 2],
+    source: &Member,
     (kind, reason): (MigrationKind, Reason),
     slots: &SlotSet,
 ) -> Overcommit {
@@ -267,22 +267,15 @@ pub(crate) fn overcommit(
         return match (kind, reason) {
             // The target adds 1/15 to its limit and then subtracts 1/16, so it may fill exactly its limit.
             (MigrationKind::FullSync, Reason::Return) => {
-                Overcommit { divisor: FULL_SYNC_HEADROOM_SHARE - 1, bytes: 0 }
+                Overcommit { divisor: FULL_SYNC_HEADROOM_SHARE - 1, ..Overcommit::default() }
             }
             _ => Overcommit::default(),
         };
     }
-    // The limit for unevictable keys includes the spill file. If that is unwritable, all overcommit stays in memory.
-    let limit = match target.is_spill_unwritable() {
-        true => target.load.memory_bytes_max.min(BYTES_MAX),
-        false => target.load.unevictable.limit_bytes.min(BYTES_MAX),
-    };
-    // The target reserves a whole database, since it can evict from it only after the migration.
     let large = source.load.unevictable.large_slots.iter();
     let moving = large.filter(|size| slots.contains(size.slot));
-    let evictable = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
-    let bytes = placement.excess_bytes.min(limit) + evictable.min(BYTES_MAX);
-    Overcommit { divisor: OVERCOMMIT_SHARE, bytes }
+    let evictable_bytes = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
+    Overcommit { divisor: OVERCOMMIT_SHARE, excess_bytes: placement.excess_bytes, evictable_bytes }
 }
 
 /// Returns a member's room for unevictable keys, in bytes. One that has not reported it is expected to take anything.

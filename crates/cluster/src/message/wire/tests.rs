@@ -179,7 +179,7 @@ fn all_to_node() -> Vec<ToNode> {
             target: node("b:2", 5),
             slots: slots(&[1, 2, 3]),
             kind: MigrationKind::FullSync,
-            overcommit: Overcommit { divisor: 8, bytes: 9 },
+            overcommit: Overcommit { divisor: 8, excess_bytes: 9, evictable_bytes: 10 },
             is_urgent: true,
             may_evict: true,
         }),

@@ -43,10 +43,11 @@ const SIZE_BYTES: usize = 2 * size_of::<u64>();
 
 impl ImportOfferFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
+        let Overcommit { divisor, excess_bytes, evictable_bytes } = self.overcommit;
         let mut args = vec![
             b"LEARN".to_vec(),
             self.attempt.to_string().into_bytes(),
-            format!("{}:{}", self.overcommit.divisor, self.overcommit.bytes).into_bytes(),
+            format!("{divisor}:{excess_bytes}:{evictable_bytes}").into_bytes(),
             kind_word(self.kind).to_vec(),
             u8::from(self.is_urgent).to_string().into_bytes(),
             u8::from(self.may_evict).to_string().into_bytes(),
@@ -77,8 +78,12 @@ impl ImportOfferFrame {
                 offers.push(SlotOffer { slot, epoch, keys, bytes });
             }
         }
-        let (divisor, bytes) = wire::text(args.get(2)?)?.split_once(':')?;
-        let overcommit = Overcommit { divisor: divisor.parse().ok()?, bytes: bytes.parse().ok()? };
+        let mut numbers = args.get(2)?.splitn(3, |byte| *byte == b':').map(number);
+        let overcommit = Overcommit {
+            divisor: numbers.next()??,
+            excess_bytes: numbers.next()??,
+            evictable_bytes: numbers.next()??,
+        };
         let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
         let kind = kinds.into_iter().find(|kind| args.get(3) == Some(kind_word(*kind)))?;
         let attempt = decode_attempt(args.get(1)?)?;

@@ -276,17 +276,18 @@ async fn a_full_sync_that_may_not_evict_has_to_fit_beside_the_keys_of_a_cache() 
 }
 
 #[tokio::test]
-async fn the_overcommit_of_a_drain_is_a_fraction_of_the_limit_that_the_target_has_now() {
+async fn the_overcommit_of_a_drain_follows_from_the_limit_of_the_target() {
     let maxmemory = "32mb".to_owned();
     let maxmemory_policy = "noeviction".to_owned();
     let node = Member::serving(1, Config { maxmemory, maxmemory_policy, ..Config::default() }).node;
-    let fits = |mebibytes, bytes| {
-        let overcommit = Overcommit { divisor: 8, bytes };
+    let fits = |mebibytes, excess_bytes, evictable_bytes| {
+        let overcommit = Overcommit { divisor: 8, excess_bytes, evictable_bytes };
         let learn = ImportOfferFrame { overcommit, ..learn_frame(MigrationKind::Move, mebibytes) };
         MemoryReservation::new(&node, &learn).is_ok()
     };
-    assert!(fits(35, 0) && fits(37, 2 << 20));
-    assert!(!fits(37, 0));
+    assert!(fits(35, 0, 0) && !fits(37, 0, 0));
+    assert!(fits(37, 2 << 20, 0) && fits(37, 0, 2 << 20));
+    assert!(fits(67, 500 << 20, 0) && !fits(69, 500 << 20, 0), "the excess counts up to the limit");
 }
 
 /// Returns whether a node can reserve the memory for a slot of this size.
