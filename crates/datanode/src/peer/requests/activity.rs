@@ -66,7 +66,9 @@ pub(crate) async fn answer_analysis(node: &Arc<Node>, out: &mut BytesMut) {
     let mut reply = Reply::new(out, Version::Resp2);
     match report.await {
         Ok(Some(json)) => reply.bulk(&json),
-        _ => reply.error(&Error::Other("ERR this node has not joined a cluster".to_owned())),
+        _ => reply.error(&Error::Other(
+            "ERR this node has not joined a cluster yet; try again later".to_owned(),
+        )),
     }
 }
 
