@@ -200,7 +200,7 @@ impl AnalysisDriver {
         *memory.analysis.forecast.lock() = forecast;
     }
 
-    /// Returns why the forecaster has to begin anew, if it has to.
+    /// Returns the reason to restart the forecaster, or `None` if the node has not changed.
     fn change(
         &mut self,
         settings: CacheSettings,
@@ -224,7 +224,7 @@ impl AnalysisDriver {
     }
 }
 
-/// Returns why the settings of the node allow no forecast, if they do not.
+/// Returns the reason why the settings of the node allow no forecast, or `None` if they allow one.
 fn obstacle(memory: &Memory) -> Option<ForecastGap> {
     if memory.configured_max() == 0 {
         Some(ForecastGap::NoLimit)

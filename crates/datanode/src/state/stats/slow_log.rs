@@ -154,8 +154,8 @@ impl SlowLog {
     }
 }
 
-/// Copies the beginning of a request, and notes what is left out, as Redis does. The request has `count` words of these `length`s, of
-/// which `args` may have only the beginning.
+/// Copies the beginning of a request, and notes what is left out, as Redis does. The request has `count` words, and `length` returns the
+/// length of each. `args` may hold only the beginning of the request.
 fn shortened(args: Args<'_>, count: usize, length: impl Fn(usize) -> usize) -> Vec<Vec<u8>> {
     if args.is_empty() {
         return Vec::new();
