@@ -35,9 +35,9 @@ pub struct MigrationOrder {
 pub struct Overcommit {
     /// The target may add its limit divided by this number. With 0, it adds no fraction.
     pub divisor: u64,
-    /// How far a draining node is above its own limit. The target may add as much, but no more than its own limit.
+    /// The most that a draining node has been above its limit. The target may add this, up to the size of the target's limit.
     pub excess_bytes: u64,
-    /// The evictable keys of the arriving unsharded databases. The target may add them, since it can evict them only after the migration.
+    /// Bytes of the evictable keys in the arriving unsharded databases. The target can evict these keys only after the migration.
     pub evictable_bytes: u64,
 }
 

@@ -200,7 +200,7 @@ impl AnalysisDriver {
         *memory.analysis.forecast.lock() = forecast;
     }
 
-    /// Returns the reason to restart the forecaster, or `None` if the node has not changed.
+    /// Returns the reason to restart the forecaster, or `None` if it can continue.
     fn change(
         &mut self,
         settings: CacheSettings,

@@ -83,8 +83,8 @@ impl<'a> ImportCapacity<'a> {
         self.limit_bytes_with(Overcommit::default())
     }
 
-    /// Returns the bytes that unevictable keys may take, with as much of `overcommit` as the system has. Must not
-    /// be called with a locked slot.
+    /// Returns the bytes that unevictable keys may take, with as much of `overcommit` as the system has memory for.
+    /// Must not be called with a locked slot.
     pub(crate) fn limit_bytes_with(&self, overcommit: Overcommit) -> u64 {
         // If the spill file is unwritable, all overcommit stays in memory, so the file's size must not increase it.
         let spill_bytes = if spill::is_unwritable(self.memory) { 0 } else { self.spill_bytes };
