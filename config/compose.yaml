@@ -1,4 +1,4 @@
-# The cluster of "Three machines" in docs/deployment.md, in containers on one computer. How to start it: docs/install.md
+# The cluster of "Three machines" in docs/guides/deployment.md, in containers on one computer. How to start it: docs/guides/install.md
 name: annulet
 
 x-machine: &machine

@@ -1,4 +1,4 @@
-# Runs each part of `scripts/test --long` as a job of its own, once a week and on request (docs/testing.md).
+# Runs each part of `scripts/test --long` as a job of its own, once a week and on request (docs/internals/testing.md).
 name: Long tests
 
 on:

@@ -13,7 +13,7 @@ tests:
         alertname: AnnuletSlotsUnavailable
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "No node serves some of the keys.", runbook: "docs/runbook.md#annuletslotsunavailable"}
+            exp_annotations: {summary: "No node serves some of the keys.", runbook: "docs/reference/runbook.md#annuletslotsunavailable"}
       - {eval_time: 28m, alertname: AnnuletSlotsUnavailable, exp_alerts: []}
 
   - name: "AnnuletSinglePointOfFailure: outlasts a restart of the NameNode and of a DataNode, and ends with the repair"
@@ -30,17 +30,17 @@ tests:
         alertname: AnnuletSinglePointOfFailure
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, scope: machine, name: m1}
-            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/reference/runbook.md#annuletsinglepointoffailure"}
       - eval_time: 32m
         alertname: AnnuletSinglePointOfFailure
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, scope: machine, name: m1}
-            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/reference/runbook.md#annuletsinglepointoffailure"}
       - eval_time: 36m
         alertname: AnnuletSinglePointOfFailure
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, scope: machine, name: m1}
-            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/reference/runbook.md#annuletsinglepointoffailure"}
       - {eval_time: 48m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
 
   - name: "AnnuletSinglePointOfFailure: a long rolling restart, in which the replicas are seldom complete"
@@ -90,7 +90,7 @@ tests:
         alertname: AnnuletNodeUnhealthy
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "A DataNode cannot serve, or stalls again and again.", runbook: "docs/runbook.md#annuletnodeunhealthy"}
+            exp_annotations: {summary: "A DataNode cannot serve, or stalls again and again.", runbook: "docs/reference/runbook.md#annuletnodeunhealthy"}
 
   - name: "AnnuletClockWrong: a clock that is corrected at once, then one that stays behind"
     interval: 1m
@@ -103,7 +103,7 @@ tests:
         alertname: AnnuletClockWrong
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, node: n1}
-            exp_annotations: {summary: "The clock of n1 differs from the clocks of the other DataNodes.", runbook: "docs/runbook.md#annuletclockwrong"}
+            exp_annotations: {summary: "The clock of n1 differs from the clocks of the other DataNodes.", runbook: "docs/reference/runbook.md#annuletclockwrong"}
 
   - name: "AnnuletSlotsUnavailable: slots without an owner"
     interval: 1m
@@ -116,7 +116,7 @@ tests:
         alertname: AnnuletSlotsUnavailable
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "No node serves some of the keys.", runbook: "docs/runbook.md#annuletslotsunavailable"}
+            exp_annotations: {summary: "No node serves some of the keys.", runbook: "docs/reference/runbook.md#annuletslotsunavailable"}
 
   - name: "AnnuletSlotsLost: fires for an hour, and not again after a failed scrape"
     interval: 1m
@@ -128,12 +128,12 @@ tests:
         alertname: AnnuletSlotsLost
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "The last copy of some keys was lost.", runbook: "docs/runbook.md#annuletslotslost"}
+            exp_annotations: {summary: "The last copy of some keys was lost.", runbook: "docs/reference/runbook.md#annuletslotslost"}
       - eval_time: 65m
         alertname: AnnuletSlotsLost
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "The last copy of some keys was lost.", runbook: "docs/runbook.md#annuletslotslost"}
+            exp_annotations: {summary: "The last copy of some keys was lost.", runbook: "docs/reference/runbook.md#annuletslotslost"}
       - {eval_time: 75m, alertname: AnnuletSlotsLost, exp_alerts: []}
       - {eval_time: 92m, alertname: AnnuletSlotsLost, exp_alerts: []}
       - {eval_time: 147m, alertname: AnnuletSlotsLost, exp_alerts: []}
@@ -149,7 +149,7 @@ tests:
         alertname: AnnuletSlotsLost
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "The last copy of some keys was lost.", runbook: "docs/runbook.md#annuletslotslost"}
+            exp_annotations: {summary: "The last copy of some keys was lost.", runbook: "docs/reference/runbook.md#annuletslotslost"}
 
   - name: "AnnuletSlotsLost: a restart after an old loss"
     interval: 1m
@@ -172,7 +172,7 @@ tests:
         alertname: AnnuletNoLeader
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "No NameNode leads, so nothing fails over.", runbook: "docs/runbook.md#annuletnoleader"}
+            exp_annotations: {summary: "No NameNode leads, so nothing fails over.", runbook: "docs/reference/runbook.md#annuletnoleader"}
 
   - name: "AnnuletNoLeader: the only NameNode is gone"
     interval: 1m
@@ -185,7 +185,7 @@ tests:
         alertname: AnnuletNoLeader
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "No NameNode leads, so nothing fails over.", runbook: "docs/runbook.md#annuletnoleader"}
+            exp_annotations: {summary: "No NameNode leads, so nothing fails over.", runbook: "docs/reference/runbook.md#annuletnoleader"}
 
   - name: "AnnuletStoreNotWritable: a short fault, then one that outlasts a change of leader"
     interval: 1m
@@ -199,7 +199,7 @@ tests:
         alertname: AnnuletStoreNotWritable
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "The NameNode cannot write to its store.", runbook: "docs/runbook.md#annuletstorenotwritable"}
+            exp_annotations: {summary: "The NameNode cannot write to its store.", runbook: "docs/reference/runbook.md#annuletstorenotwritable"}
       - {eval_time: 28m, alertname: AnnuletStoreNotWritable, exp_alerts: []}
 
   - name: "AnnuletUnderReplicated: a short fault, then one that outlasts a change of leader"
@@ -214,7 +214,7 @@ tests:
         alertname: AnnuletUnderReplicated
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "Lost replicas are not rebuilt.", runbook: "docs/runbook.md#annuletunderreplicated"}
+            exp_annotations: {summary: "Lost replicas are not rebuilt.", runbook: "docs/reference/runbook.md#annuletunderreplicated"}
       - {eval_time: 48m, alertname: AnnuletUnderReplicated, exp_alerts: []}
 
   - name: "AnnuletNotSettled: a short fault, then one that outlasts a change of leader"
@@ -229,7 +229,7 @@ tests:
         alertname: AnnuletNotSettled
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "A join or a drain does not end, or a member is unreachable.", runbook: "docs/runbook.md#annuletnotsettled"}
+            exp_annotations: {summary: "A join or a drain does not end, or a member is unreachable.", runbook: "docs/reference/runbook.md#annuletnotsettled"}
       - {eval_time: 78m, alertname: AnnuletNotSettled, exp_alerts: []}
 
   - name: "AnnuletNoStandby: a short fault, then one that outlasts a change of leader"
@@ -244,7 +244,7 @@ tests:
         alertname: AnnuletNoStandby
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "No NameNode can take over from the leader.", runbook: "docs/runbook.md#annuletnostandby"}
+            exp_annotations: {summary: "No NameNode can take over from the leader.", runbook: "docs/reference/runbook.md#annuletnostandby"}
       - {eval_time: 48m, alertname: AnnuletNoStandby, exp_alerts: []}
 
   - name: "AnnuletNoStandby: one of three NameNodes is cut off"
@@ -267,7 +267,7 @@ tests:
         alertname: AnnuletNoTargets
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet}
-            exp_annotations: {summary: "Prometheus knows no process of the cluster.", runbook: "docs/runbook.md#annuletnotargets"}
+            exp_annotations: {summary: "Prometheus knows no process of the cluster.", runbook: "docs/reference/runbook.md#annuletnotargets"}
 
   - name: "AnnuletTargetDown: a short fault, then a lasting one"
     interval: 1m
@@ -281,7 +281,7 @@ tests:
         alertname: AnnuletTargetDown
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a does not answer.", runbook: "docs/runbook.md#annulettargetdown"}
+            exp_annotations: {summary: "a does not answer.", runbook: "docs/reference/runbook.md#annulettargetdown"}
       - {eval_time: 28m, alertname: AnnuletTargetDown, exp_alerts: []}
 
   - name: "AnnuletTargetDown: a node is removed"
@@ -301,7 +301,7 @@ tests:
         alertname: AnnuletRestarting
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a restarts again and again.", runbook: "docs/runbook.md#annuletrestarting"}
+            exp_annotations: {summary: "a restarts again and again.", runbook: "docs/reference/runbook.md#annuletrestarting"}
 
   - name: "AnnuletRestarting: a NameNode"
     interval: 1m
@@ -313,7 +313,7 @@ tests:
         alertname: AnnuletRestarting
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a restarts again and again.", runbook: "docs/runbook.md#annuletrestarting"}
+            exp_annotations: {summary: "a restarts again and again.", runbook: "docs/reference/runbook.md#annuletrestarting"}
 
   - name: "AnnuletNameNodeLinkDown: silent while no NameNode leads, and for a node that loads"
     interval: 1m
@@ -329,7 +329,7 @@ tests:
         alertname: AnnuletNameNodeLinkDown
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot reach the NameNode.", runbook: "docs/runbook.md#annuletnamenodelinkdown"}
+            exp_annotations: {summary: "a cannot reach the NameNode.", runbook: "docs/reference/runbook.md#annuletnamenodelinkdown"}
       - {eval_time: 22m, alertname: AnnuletNameNodeLinkDown, exp_alerts: []}
 
   - name: "AnnuletNotStarting: a short fault, then a lasting one"
@@ -344,7 +344,7 @@ tests:
         alertname: AnnuletNotStarting
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a does not finish its start.", runbook: "docs/runbook.md#annuletnotstarting"}
+            exp_annotations: {summary: "a does not finish its start.", runbook: "docs/reference/runbook.md#annuletnotstarting"}
       - {eval_time: 78m, alertname: AnnuletNotStarting, exp_alerts: []}
 
   - name: "AnnuletStoreUnavailable: a short fault, then a lasting one"
@@ -359,7 +359,7 @@ tests:
         alertname: AnnuletStoreUnavailable
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot reach its store in etcd or the Kubernetes API.", runbook: "docs/runbook.md#annuletstoreunavailable"}
+            exp_annotations: {summary: "a cannot reach its store in etcd or the Kubernetes API.", runbook: "docs/reference/runbook.md#annuletstoreunavailable"}
       - {eval_time: 28m, alertname: AnnuletStoreUnavailable, exp_alerts: []}
 
   - name: "AnnuletDiskFailed: a short fault, then a lasting one"
@@ -374,7 +374,7 @@ tests:
         alertname: AnnuletDiskFailed
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot write to its data directory.", runbook: "docs/runbook.md#annuletdiskfailed"}
+            exp_annotations: {summary: "a cannot write to its data directory.", runbook: "docs/reference/runbook.md#annuletdiskfailed"}
       - {eval_time: 22m, alertname: AnnuletDiskFailed, exp_alerts: []}
 
   - name: "AnnuletSnapshotFailed: a short fault, then a lasting one"
@@ -389,7 +389,7 @@ tests:
         alertname: AnnuletSnapshotFailed
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot write a snapshot.", runbook: "docs/runbook.md#annuletsnapshotfailed"}
+            exp_annotations: {summary: "a cannot write a snapshot.", runbook: "docs/reference/runbook.md#annuletsnapshotfailed"}
       - {eval_time: 48m, alertname: AnnuletSnapshotFailed, exp_alerts: []}
 
   - name: "AnnuletOutOfMemory: a burst, then steady errors"
@@ -404,7 +404,7 @@ tests:
         alertname: AnnuletOutOfMemory
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet, instance: a, err: OOM}
-            exp_annotations: {summary: "Clients of a get OOM errors.", runbook: "docs/runbook.md#annuletoutofmemory"}
+            exp_annotations: {summary: "Clients of a get OOM errors.", runbook: "docs/reference/runbook.md#annuletoutofmemory"}
 
   - name: "AnnuletErrorReplies: a failover, then steady errors, beside the errors of a client"
     interval: 1m
@@ -418,7 +418,7 @@ tests:
         alertname: AnnuletErrorReplies
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a, err: TRYAGAIN}
-            exp_annotations: {summary: "Clients of a keep getting TRYAGAIN errors.", runbook: "docs/runbook.md#annuleterrorreplies"}
+            exp_annotations: {summary: "Clients of a keep getting TRYAGAIN errors.", runbook: "docs/reference/runbook.md#annuleterrorreplies"}
 
   - name: "AnnuletHighLatency: one stall, then steady delays, beside a node that is nearly idle"
     interval: 1m
@@ -438,7 +438,7 @@ tests:
         alertname: AnnuletHighLatency
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "More than 1% of the requests to a take longer than 100 ms.", runbook: "docs/runbook.md#annulethighlatency"}
+            exp_annotations: {summary: "More than 1% of the requests to a take longer than 100 ms.", runbook: "docs/reference/runbook.md#annulethighlatency"}
 
   - name: "AnnuletSpillExhausted: a short fault, then a lasting one"
     interval: 1m
@@ -452,7 +452,7 @@ tests:
         alertname: AnnuletSpillExhausted
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot spill more values.", runbook: "docs/runbook.md#annuletspillexhausted"}
+            exp_annotations: {summary: "a cannot spill more values.", runbook: "docs/reference/runbook.md#annuletspillexhausted"}
       - {eval_time: 48m, alertname: AnnuletSpillExhausted, exp_alerts: []}
 
   - name: "AnnuletSpillReadErrors: a reset, then an error"
@@ -465,7 +465,7 @@ tests:
         alertname: AnnuletSpillReadErrors
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot read spilled values.", runbook: "docs/runbook.md#annuletspillreaderrors"}
+            exp_annotations: {summary: "a cannot read spilled values.", runbook: "docs/reference/runbook.md#annuletspillreaderrors"}
       - {eval_time: 45m, alertname: AnnuletSpillReadErrors, exp_alerts: []}
 
   - name: "AnnuletMigrationLostSlots: a new node counts the loss before its first scrape"
@@ -479,7 +479,7 @@ tests:
         alertname: AnnuletMigrationLostSlots
         exp_alerts:
           - exp_labels: {severity: critical, job: annulet, instance: a}
-            exp_annotations: {summary: "a lost keys in a migration.", runbook: "docs/runbook.md#annuletmigrationlostslots"}
+            exp_annotations: {summary: "a lost keys in a migration.", runbook: "docs/reference/runbook.md#annuletmigrationlostslots"}
       - {eval_time: 75m, alertname: AnnuletMigrationLostSlots, exp_alerts: []}
 
   - name: "AnnuletTooManyClients: a peak, then a lasting excess"
@@ -494,7 +494,7 @@ tests:
         alertname: AnnuletTooManyClients
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a is close to maxclients.", runbook: "docs/runbook.md#annulettoomanyclients"}
+            exp_annotations: {summary: "a is close to maxclients.", runbook: "docs/reference/runbook.md#annulettoomanyclients"}
 
   - name: "AnnuletMessagesLost: a burst, then steady errors"
     interval: 1m
@@ -507,7 +507,7 @@ tests:
         alertname: AnnuletMessagesLost
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a keeps dropping pub/sub messages.", runbook: "docs/runbook.md#annuletmessageslost"}
+            exp_annotations: {summary: "a keeps dropping pub/sub messages.", runbook: "docs/reference/runbook.md#annuletmessageslost"}
 
   - name: "AnnuletShardingRefusals: a single refusal, and one before the first scrape"
     interval: 1m
@@ -520,13 +520,13 @@ tests:
         alertname: AnnuletShardingRefusals
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a refused a command because its database is sharded.", runbook: "docs/runbook.md#annuletshardingrefusals"}
+            exp_annotations: {summary: "a refused a command because its database is sharded.", runbook: "docs/reference/runbook.md#annuletshardingrefusals"}
       - {eval_time: 16m, alertname: AnnuletShardingRefusals, exp_alerts: []}
       - eval_time: 31m
         alertname: AnnuletShardingRefusals
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: b}
-            exp_annotations: {summary: "b refused a command because its database is sharded.", runbook: "docs/runbook.md#annuletshardingrefusals"}
+            exp_annotations: {summary: "b refused a command because its database is sharded.", runbook: "docs/reference/runbook.md#annuletshardingrefusals"}
 
   - name: "AnnuletCertificateExpiring: until the renewal, and never without TLS"
     interval: 1m
@@ -539,7 +539,7 @@ tests:
         alertname: AnnuletCertificateExpiring
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "The certificate of a expires within a week.", runbook: "docs/runbook.md#annuletcertificateexpiring"}
+            exp_annotations: {summary: "The certificate of a expires within a week.", runbook: "docs/reference/runbook.md#annuletcertificateexpiring"}
       - {eval_time: 42m, alertname: AnnuletCertificateExpiring, exp_alerts: []}
 
   - name: "AnnuletCertificateReloadFailed: a short fault, then a lasting one"
@@ -554,5 +554,5 @@ tests:
         alertname: AnnuletCertificateReloadFailed
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot use its certificate files.", runbook: "docs/runbook.md#annuletcertificatereloadfailed"}
+            exp_annotations: {summary: "a cannot use its certificate files.", runbook: "docs/reference/runbook.md#annuletcertificatereloadfailed"}
       - {eval_time: 38m, alertname: AnnuletCertificateReloadFailed, exp_alerts: []}

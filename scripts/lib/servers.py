@@ -85,8 +85,8 @@ class Cluster:
 
 
 def create_certificates(folder, wrapper=()):
-    """Creates ca.crt, node.crt and node.key in a folder, with the commands of docs/tls.md. They run behind the command `wrapper`."""
-    run([*wrapper, "bash", "-ec", (ROOT / "docs/tls.md").read_text().split("```")[1]], cwd=folder)
+    """Creates ca.crt, node.crt and node.key in a folder, with the commands of docs/guides/tls.md. They run behind the command `wrapper`."""
+    run([*wrapper, "bash", "-ec", (ROOT / "docs/guides/tls.md").read_text().split("```")[1]], cwd=folder)
 
 
 class Tls:

@@ -1,4 +1,4 @@
-# Every value with its default. How to use the chart: docs/kubernetes.md
+# Every value with its default. How to use the chart: docs/guides/kubernetes.md
 
 image:
   # Required: where you have pushed the image of config/Containerfile.
@@ -12,7 +12,7 @@ image:
 replication:
   # Replicas of each slot, besides its owner. This is not the number of pods: see datanode.count.
   replicas: 1
-  # sync or async; see docs/guarantees.md.
+  # sync or async; see docs/reference/guarantees.md.
   mode: sync
 
 # The databases whose keys are spread over all DataNodes: numbers with commas, as in "0,2", or none or all. Each other database lives on
@@ -39,7 +39,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# The Service NAME-sentinel with port 26379, for clients inside Kubernetes that are configured for Redis Sentinel; see docs/sentinel.md.
+# The Service NAME-sentinel with port 26379, for clients inside Kubernetes that are configured for Redis Sentinel; see docs/guides/sentinel.md.
 sentinel:
   enabled: false
   masterName: mymaster
@@ -87,7 +87,7 @@ namenode:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
-  # Keeps the store on a volume; `etcd.endpoints` takes precedence. To change this later, see "Change the store" in docs/kubernetes.md.
+  # Keeps the store on a volume; `etcd.endpoints` takes precedence. To change this later, see "Change the store" in docs/guides/kubernetes.md.
   persistence:
     enabled: false
     size: 1Gi

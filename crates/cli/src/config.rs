@@ -183,7 +183,7 @@ impl ConfigSource<'_> {
                 let name = if key.contains('-') { name.replace('_', "-") } else { name.clone() };
                 format!("did you mean {}?", self.spell(&name))
             }
-            _ => "--help and docs/settings.md list the settings".to_owned(),
+            _ => "--help and docs/reference/settings.md list the settings".to_owned(),
         };
         self.error(key, &format!("there is no such setting; {advice}"))
     }

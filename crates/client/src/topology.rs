@@ -105,7 +105,7 @@ impl Topology {
         }
     }
 
-    /// Parses a NameNode's answer to `TOPOLOGY` (docs/protocol.md, section 2); `None` when it is not valid.
+    /// Parses a NameNode's answer to `TOPOLOGY` (docs/internals/protocol.md, section 2); `None` when it is not valid.
     pub fn from_json(document: &[u8]) -> Option<Self> {
         match Message::parse(document)?.receive(&Self::unknown()) {
             ApplyResult::New(topology) => Some(topology),

@@ -63,7 +63,7 @@
 //!
 //! # What always holds
 //!
-//! The numbers are those of the rules and invariants in `docs/protocol.md`.
+//! The numbers are those of the rules and invariants in `docs/internals/protocol.md`.
 //!
 //! - Only the coordinator issues epochs, and the epoch of a slot only rises (R1, I3).
 //! - A decision is durable before any node learns of it (R1).

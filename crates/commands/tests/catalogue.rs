@@ -1,4 +1,4 @@
-//! The table of commands against Redis 7.2, and what is made from the table: `docs/commands.md` and the routes that the
+//! The table of commands against Redis 7.2, and what is made from the table: `docs/reference/commands.md` and the routes that the
 //! client library reads. A test that finds one of these files out of date writes it anew and fails; run it again, and
 //! commit the file.
 
@@ -35,7 +35,7 @@ fn every_command_describes_itself_as_redis_does() {
 
 #[test]
 fn the_documentation_names_every_command() {
-    renew("docs/commands.md", &documentation::text());
+    renew("docs/reference/commands.md", &documentation::text());
 }
 
 #[test]

@@ -14,7 +14,7 @@
 //! | `faults` | causes faults and ends them |
 //! | `workload` | clients whose writes can all be found again |
 //! | `object` | operations on keys of all types, and the sequential model that their histories must fit |
-//! | `check` | the invariants of docs/protocol.md |
+//! | `check` | the invariants of docs/internals/protocol.md |
 //! | `report` | the results of one run, and of many |
 //! | `trace` | the events of a run, as text |
 //!

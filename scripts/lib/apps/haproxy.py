@@ -1,4 +1,4 @@
-"""Servers behind HAProxy, with the configuration that docs/deployment.md shows. Only its addresses are replaced."""
+"""Servers behind HAProxy, with the configuration that docs/guides/deployment.md shows. Only its addresses are replaced."""
 import re
 import time
 
@@ -69,7 +69,7 @@ class BalancedValkey(SingleValkey):
 
 def _start_haproxy(processes, server):
     """Starts HAProxy and returns its port. `server(index, offset, check_offset)` returns the address and check of a server."""
-    [text] = re.findall(r"```haproxy\n(.*?)```", (ROOT / "docs" / "deployment.md").read_text(), re.DOTALL)
+    [text] = re.findall(r"```haproxy\n(.*?)```", (ROOT / "docs/guides/deployment.md").read_text(), re.DOTALL)
     port = free_port()
     text = re.sub(r"bind :(\d+)", lambda it: f"bind 127.0.0.1:{port + int(it[1]) - DOCUMENTED_PORT}", text)
     text = re.sub(r"10\.0\.0\.(\d):(\d+) check port (\d+)",

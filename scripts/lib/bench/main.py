@@ -18,7 +18,7 @@ from .results import Results, add_ratios
 DESCRIPTION = """Measures annulet beside Valkey on this machine. Every figure of README.md comes from here.
 
 The servers run on one core and the load generator on the others, so two cores are needed. Nothing is installed, and nothing listens
-beyond loopback. Tables go to stdout as Markdown, progress to stderr. docs/performance.md says what is needed and what the
+beyond loopback. Tables go to stdout as Markdown, progress to stderr. docs/internals/performance.md says what is needed and what the
 figures mean."""
 
 EXAMPLES = """examples:

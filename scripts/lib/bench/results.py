@@ -1,4 +1,4 @@
-"""The results of benchmarks, as they are kept in a JSON file. docs/performance.md describes the fields."""
+"""The results of benchmarks, as they are kept in a JSON file. docs/internals/performance.md describes the fields."""
 import json
 import statistics
 

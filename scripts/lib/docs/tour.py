@@ -1,4 +1,4 @@
-"""Runs the commands in the `console` blocks of docs/tour.md, and compares their output with the page.
+"""Runs the commands in the `console` blocks of docs/guides/tour.md, and compares their output with the page.
 
 The ports are shifted to free ones, so the check needs no privileges and can run beside another cluster.
 In the output on the page, `...` stands for any text. A command whose output is not shown only has to succeed.
@@ -65,9 +65,9 @@ def check(annulet):
     for name in [name for name in os.environ if name.startswith(("ANNULET_", "REDISCLI_"))]:
         del os.environ[name]
     base = free_port(PORT_OFFSETS)
-    page = re.sub(r"\b7[0-3]0[0-4]\b", lambda port: str(int(port[0]) - NAMENODE_PORT + base), (ROOT / "docs/tour.md").read_text())
+    page = re.sub(r"\b7[0-3]0[0-4]\b", lambda port: str(int(port[0]) - NAMENODE_PORT + base), (ROOT / "docs/guides/tour.md").read_text())
     (start, _), *commands = steps(page)
-    require(start == START, f"docs/tour.md no longer begins with: {START}")
+    require(start == START, f"docs/guides/tour.md no longer begins with: {START}")
     with Processes() as processes:
         shell = Shell(processes, annulet, base)
         cluster = shell.start(f"exec {shlex.quote(str(annulet))} dev --port {base + 1}")
@@ -78,4 +78,4 @@ def check(annulet):
             if command == "annulet status":
                 wait_until(lambda: matches(shown, shell.run(command)), TIMEOUT_S, interval_s=0.2)
             output = shell.run(command)
-            require(matches(shown, output), f"docs/tour.md shows:\n{shown}but the command printed:\n{output}")
+            require(matches(shown, output), f"docs/guides/tour.md shows:\n{shown}but the command printed:\n{output}")

@@ -28,7 +28,7 @@ CLUSTER_PORT = CLIENT_PORT + CLUSTER_OFFSET
 METRICS_PORT = CLIENT_PORT + METRICS_OFFSET
 ETCD_PORT = 2379
 ADMIN_TIMEOUT_S = 10
-# The name in the certificate of docs/tls.md.
+# The name in the certificate of docs/guides/tls.md.
 TLS_SERVER_NAME = "localhost"
 # The smallest value that is allowed, so that snapshots happen within a run.
 COMPACTION_MIN_BYTES = 1 << 20
@@ -352,7 +352,7 @@ wait"""
 
 
 class ThreeMachineCluster(Cluster):
-    """Three machines with a member of etcd, a NameNode and a DataNode each. As in docs/deployment.md, a NameNode uses the local member."""
+    """Three machines with a member of etcd, a NameNode and a DataNode each. As in docs/guides/deployment.md, a NameNode uses the local member."""
 
     def _create_namenodes_and_datanodes(self):
         machines = [self._add_service(f"machine-{number}") for number in (1, 2, 3)]

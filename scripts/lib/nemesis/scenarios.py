@@ -15,7 +15,7 @@ from .experiment import IDLE_KEYS, POLL_INTERVAL_S
 from .network import both_ways, lose
 from .probe import Probe
 
-# The replicas of a node that cannot serve take over within this time (docs/guarantees.md).
+# The replicas of a node that cannot serve take over within this time (docs/reference/guarantees.md).
 TAKEOVER_S = 10
 # A fault lasts this long, so that a longer pause can be seen. That outlasts every lease and every timeout of the cluster.
 FAULT_S = TAKEOVER_S + 2

@@ -1,4 +1,4 @@
-"""Runs config/compose.yaml with a Docker engine of its own, by the commands in docs/install.md."""
+"""Runs config/compose.yaml with a Docker engine of its own, by the commands in docs/guides/install.md."""
 import io
 import json
 import shutil

@@ -21,6 +21,8 @@ FILES = {
     "config/*node.toml": f"{DOCUMENTATION}/examples/",
     "config/helm/annulet/files/alerts.yaml": "usr/share/annulet/",
     "docs/*.md": f"{DOCUMENTATION}/",
+    "docs/guides/*": f"{DOCUMENTATION}/guides/",
+    "docs/reference/*": f"{DOCUMENTATION}/reference/",
 }
 COMPLETIONS = {"bash": "usr/share/bash-completion/completions/annulet", "fish": "usr/share/fish/vendor_completions.d/annulet.fish",
                "zsh": "usr/share/zsh/vendor-completions/_annulet"}

@@ -59,8 +59,8 @@ class Machine:
 
 
 def documented_commands(heading, page="install.md"):
-    """The code blocks of a section of a page in docs/."""
-    section = (ROOT / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """The code blocks of a section of a page in docs/guides."""
+    section = (ROOT / "docs/guides" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""Follows docs/deployment.md on machines with systemd, and cuts off, switches off and wipes each of them under checked load.
+"""Follows docs/guides/deployment.md on machines with systemd, and cuts off, switches off and wipes each of them under checked load.
 
 The commands come from that page. The machines share the host's kernel, so one that is switched off keeps its unsynced writes.
 """
@@ -80,7 +80,7 @@ class Cluster:
         self.servers = [self.install(f"10.0.0.{number}") for number in (3, 2, 1)][::-1]
         self.servers[1].shell(self._wait)
         self.servers[0].expect("systemd-analyze verify --man=no /lib/systemd/system/annulet.service 2>&1", "")
-        # docs/install.md says that the cluster does not need Debian's own service. The other machines keep it.
+        # docs/guides/install.md says that the cluster does not need Debian's own service. The other machines keep it.
         self.servers[0].shell("systemctl is-active etcd; systemctl disable --now etcd")
 
     def new_server(self, address):
@@ -171,7 +171,7 @@ class Cluster:
 
 
 def check(annulet):
-    recipe = (ROOT / "docs" / PAGE).read_text().split("\n## Three machines\n")[1].split("\n## ")[0]
+    recipe = (ROOT / "docs/guides" / PAGE).read_text().split("\n## Three machines\n")[1].split("\n## ")[0]
     require(len(recipe.split()) <= 500, "the recipe has more than 500 words")
     template = root_with(("iproute2", "curl", "procps"), cached=("etcd-server",))
     nspawn()

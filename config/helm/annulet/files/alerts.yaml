@@ -1,4 +1,4 @@
-# Prometheus alert rules for one cluster, whose NameNodes and DataNodes are all in one job. What to do: docs/runbook.md
+# Prometheus alert rules for one cluster, whose NameNodes and DataNodes are all in one job. What to do: docs/reference/runbook.md
 # "critical" should page, and "warning" should not. The Helm chart replaces the job matcher, so every selector needs it.
 # Check changes with scripts/alerts.
 groups:
@@ -13,7 +13,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node serves some of the keys."
-          runbook: docs/runbook.md#annuletslotsunavailable
+          runbook: docs/reference/runbook.md#annuletslotsunavailable
 
       # increase() would miss a loss that a new leader counts before its first scrape.
       - alert: AnnuletSlotsLost
@@ -26,7 +26,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The last copy of some keys was lost."
-          runbook: docs/runbook.md#annuletslotslost
+          runbook: docs/reference/runbook.md#annuletslotslost
 
       - alert: AnnuletNoLeader
         expr: |
@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No NameNode leads, so nothing fails over."
-          runbook: docs/runbook.md#annuletnoleader
+          runbook: docs/reference/runbook.md#annuletnoleader
 
       - alert: AnnuletStoreNotWritable
         expr: max by (job, namespace) (annulet_namenode_degraded{job="annulet"}) == 1
@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The NameNode cannot write to its store."
-          runbook: docs/runbook.md#annuletstorenotwritable
+          runbook: docs/reference/runbook.md#annuletstorenotwritable
 
       - alert: AnnuletUnderReplicated
         expr: max by (job, namespace) (annulet_cluster_under_replicated_slots{job="annulet"}) > 0
@@ -52,7 +52,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Lost replicas are not rebuilt."
-          runbook: docs/runbook.md#annuletunderreplicated
+          runbook: docs/reference/runbook.md#annuletunderreplicated
 
       # A restart makes a machine a single point of failure for a moment, so every sample of 15 minutes has to show one. These
       # windows also bridge the restart of a NameNode. Slots that lack replicas for so long are left to AnnuletUnderReplicated.
@@ -67,7 +67,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster would not survive the loss of the {{ $labels.scope }} {{ $labels.name }}."
-          runbook: docs/runbook.md#annuletsinglepointoffailure
+          runbook: docs/reference/runbook.md#annuletsinglepointoffailure
 
       - alert: AnnuletNodeUnhealthy
         expr: max by (job, namespace) (annulet_cluster_unhealthy_nodes{job="annulet"} + annulet_cluster_demoted_nodes{job="annulet"}) > 0
@@ -75,7 +75,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A DataNode cannot serve, or stalls again and again."
-          runbook: docs/runbook.md#annuletnodeunhealthy
+          runbook: docs/reference/runbook.md#annuletnodeunhealthy
 
       - alert: AnnuletClockWrong
         expr: max by (job, namespace, node) (abs(annulet_cluster_clock_offset_seconds{job="annulet"})) > 2
@@ -83,7 +83,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.node }} differs from the clocks of the other DataNodes."
-          runbook: docs/runbook.md#annuletclockwrong
+          runbook: docs/reference/runbook.md#annuletclockwrong
 
       - alert: AnnuletNotSettled
         expr: max by (job, namespace) (annulet_cluster_settled{job="annulet"}) == 0
@@ -91,7 +91,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A join or a drain does not end, or a member is unreachable."
-          runbook: docs/runbook.md#annuletnotsettled
+          runbook: docs/reference/runbook.md#annuletnotsettled
 
       - alert: AnnuletNoStandby
         expr: max by (job, namespace) (annulet_namenode_standbys{job="annulet"}) == 0
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No NameNode can take over from the leader."
-          runbook: docs/runbook.md#annuletnostandby
+          runbook: docs/reference/runbook.md#annuletnostandby
 
       - alert: AnnuletNoTargets
         expr: absent(up{job="annulet"})
@@ -107,7 +107,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus knows no process of the cluster."
-          runbook: docs/runbook.md#annuletnotargets
+          runbook: docs/reference/runbook.md#annuletnotargets
 
   - name: annulet-processes
     rules:
@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer."
-          runbook: docs/runbook.md#annulettargetdown
+          runbook: docs/reference/runbook.md#annulettargetdown
 
       - alert: AnnuletRestarting
         expr: |
@@ -126,7 +126,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} restarts again and again."
-          runbook: docs/runbook.md#annuletrestarting
+          runbook: docs/reference/runbook.md#annuletrestarting
 
       - alert: AnnuletNameNodeLinkDown
         expr: |
@@ -137,7 +137,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach the NameNode."
-          runbook: docs/runbook.md#annuletnamenodelinkdown
+          runbook: docs/reference/runbook.md#annuletnamenodelinkdown
 
       - alert: AnnuletNotStarting
         expr: redis_loading_dump_file{job="annulet"} == 1
@@ -145,7 +145,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not finish its start."
-          runbook: docs/runbook.md#annuletnotstarting
+          runbook: docs/reference/runbook.md#annuletnotstarting
 
       - alert: AnnuletStoreUnavailable
         expr: annulet_namenode_store_available{job="annulet"} == 0
@@ -153,7 +153,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach its store in etcd or the Kubernetes API."
-          runbook: docs/runbook.md#annuletstoreunavailable
+          runbook: docs/reference/runbook.md#annuletstoreunavailable
 
       - alert: AnnuletDiskFailed
         expr: annulet_disk_failed{job="annulet"} == 1
@@ -161,7 +161,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write to its data directory."
-          runbook: docs/runbook.md#annuletdiskfailed
+          runbook: docs/reference/runbook.md#annuletdiskfailed
 
       - alert: AnnuletSnapshotFailed
         expr: annulet_snapshot_failed{job="annulet"} == 1
@@ -169,7 +169,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write a snapshot."
-          runbook: docs/runbook.md#annuletsnapshotfailed
+          runbook: docs/reference/runbook.md#annuletsnapshotfailed
 
       - alert: AnnuletOutOfMemory
         expr: rate(redis_errors_total{job="annulet",err="OOM"}[5m]) > 0
@@ -177,7 +177,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients of {{ $labels.instance }} get OOM errors."
-          runbook: docs/runbook.md#annuletoutofmemory
+          runbook: docs/reference/runbook.md#annuletoutofmemory
 
       # These errors come from the cluster. Errors such as WRONGTYPE, NOSCRIPT and MOVED come from what clients send.
       - alert: AnnuletErrorReplies
@@ -186,7 +186,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of {{ $labels.instance }} keep getting {{ $labels.err }} errors."
-          runbook: docs/runbook.md#annuleterrorreplies
+          runbook: docs/reference/runbook.md#annuleterrorreplies
 
       # A node with less than one request per second has too few for a percentile.
       - alert: AnnuletHighLatency
@@ -197,7 +197,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 1% of the requests to {{ $labels.instance }} take longer than 100 ms."
-          runbook: docs/runbook.md#annulethighlatency
+          runbook: docs/reference/runbook.md#annulethighlatency
 
       - alert: AnnuletSpillExhausted
         expr: annulet_spill_exhausted{job="annulet"} == 1
@@ -205,14 +205,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot spill more values."
-          runbook: docs/runbook.md#annuletspillexhausted
+          runbook: docs/reference/runbook.md#annuletspillexhausted
 
       - alert: AnnuletSpillReadErrors
         expr: increase(annulet_spill_read_errors_total{job="annulet"}[15m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot read spilled values."
-          runbook: docs/runbook.md#annuletspillreaderrors
+          runbook: docs/reference/runbook.md#annuletspillreaderrors
 
       - alert: AnnuletMigrationLostSlots
         expr: |
@@ -222,7 +222,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} lost keys in a migration."
-          runbook: docs/runbook.md#annuletmigrationlostslots
+          runbook: docs/reference/runbook.md#annuletmigrationlostslots
 
       - alert: AnnuletTooManyClients
         expr: redis_connected_clients{job="annulet"} / redis_max_clients{job="annulet"} > 0.9
@@ -230,7 +230,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is close to maxclients."
-          runbook: docs/runbook.md#annulettoomanyclients
+          runbook: docs/reference/runbook.md#annulettoomanyclients
 
       - alert: AnnuletMessagesLost
         expr: rate(annulet_pubsub_lost_messages_total{job="annulet"}[5m]) > 0
@@ -238,7 +238,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps dropping pub/sub messages."
-          runbook: docs/runbook.md#annuletmessageslost
+          runbook: docs/reference/runbook.md#annuletmessageslost
 
       # One refusal is enough, because a worker may exit after it. increase() would miss a refusal before the first scrape.
       - alert: AnnuletShardingRefusals
@@ -249,7 +249,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refused a command because its database is sharded."
-          runbook: docs/runbook.md#annuletshardingrefusals
+          runbook: docs/reference/runbook.md#annuletshardingrefusals
 
       - alert: AnnuletCertificateExpiring
         expr: (annulet_tls_certificate_expiry_seconds{job="annulet"} > 0) - time() < 7 * 86400
@@ -257,7 +257,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within a week."
-          runbook: docs/runbook.md#annuletcertificateexpiring
+          runbook: docs/reference/runbook.md#annuletcertificateexpiring
 
       - alert: AnnuletCertificateReloadFailed
         expr: annulet_tls_reload_failed{job="annulet"} == 1
@@ -265,4 +265,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use its certificate files."
-          runbook: docs/runbook.md#annuletcertificatereloadfailed
+          runbook: docs/reference/runbook.md#annuletcertificatereloadfailed

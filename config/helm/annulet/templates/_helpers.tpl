@@ -141,7 +141,7 @@ volumes:
 {{- end }}
 
 {{- define "annulet.containerBase" -}}
-image: "{{ required "set image.repository to where you have pushed the image; see docs/kubernetes.md" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+image: "{{ required "set image.repository to where you have pushed the image; see docs/guides/kubernetes.md" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources: {{ toJson (get .Values .component).resources }}
 terminationMessagePolicy: FallbackToLogsOnError

@@ -8,7 +8,7 @@
 {{- end }}
 
 {{- /* Kubernetes would refuse this change too, but only after Helm has changed other objects. */}}
-{{- $howToMove := "to change the store, follow \"Change the store\" in docs/kubernetes.md" }}
+{{- $howToMove := "to change the store, follow \"Change the store\" in docs/guides/kubernetes.md" }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-namenode") }}
   {{- $hasVolume := not (empty .spec.volumeClaimTemplates) }}
   {{- if ne $hasVolume $namenode.persistence.enabled }}

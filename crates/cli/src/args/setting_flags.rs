@@ -64,7 +64,7 @@ impl<S: ServerArgs> Args for SettingFlags<S> {
             }
         });
         command.after_help(
-            "Every setting is also a flag. --help and docs/settings.md list all of them.",
+            "Every setting is also a flag. --help and docs/reference/settings.md list all of them.",
         )
     }
 

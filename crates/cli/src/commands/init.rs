@@ -102,7 +102,7 @@ fn config_file(args: &InitArgs, sharded: ShardedDatabases) -> String {
     let replicas = usize::from(args.hosts.len() > 1);
     let mut text = format!(
         r#"# The settings of "annulet server". All machines have the same file. Relative paths start at this file.
-# You can add the settings of DataNodes and NameNodes, such as maxmemory = "8gb". See docs/settings.md.
+# You can add the settings of DataNodes and NameNodes, such as maxmemory = "8gb". See docs/reference/settings.md.
 
 # The machines. The first three also decide failovers, so keep their order. Change the list with "annulet renew".
 hosts = {hosts}

@@ -103,7 +103,7 @@ fn aliases_and_hyphens_name_the_same_settings() {
 fn errors_name_the_file_the_key_and_what_to_do() {
     for (text, error) in [
         ("listn = 1", "listn: there is no such setting; did you mean listen?"),
-        ("colour = 1", "colour: there is no such setting; --help and docs/settings.md"),
+        ("colour = 1", "colour: there is no such setting; --help and docs/reference/settings.md"),
         ("replicas = 1", "replicas: this is a setting of the NameNode"),
         ("port = 7001", "port: there is no such setting; use listen"),
         ("[datanode]\nthreads = 1", "datanode: there are no sections"),

@@ -65,7 +65,7 @@ pub(crate) async fn report(source: &Source, target: &mut Target) -> CliResult<St
     Ok(match lines.is_empty() {
         true => format!("The users and settings of the source match those of annulet. {scope}"),
         false => format!(
-            "Users and settings are not imported. Check these before you switch over (docs/migrating.md):\n  {}\n{scope}",
+            "Users and settings are not imported. Check these before you switch over (docs/guides/import.md):\n  {}\n{scope}",
             lines.join("\n  ")
         ),
     })

@@ -1,4 +1,4 @@
-//! Parses the NameNode's documents and applies them in order (docs/protocol.md, section 2).
+//! Parses the NameNode's documents and applies them in order (docs/internals/protocol.md, section 2).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

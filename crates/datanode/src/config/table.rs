@@ -1,7 +1,7 @@
 //! The table of a DataNode's settings, for the file, the environment, flags, CONFIG GET and CONFIG SET.
 //!
 //! To add a setting, add a row here and describe it in `config/datanode.toml`. If it can change at run time, also tell
-//! `reconfiguration/settings.rs` how to apply it. The comment of a row becomes its text in `--help` and in `docs/settings.md`.
+//! `reconfiguration/settings.rs` how to apply it. The comment of a row becomes its text in `--help` and in `docs/reference/settings.md`.
 
 use std::path::PathBuf;
 

@@ -3,7 +3,7 @@
 //! A request is a serde type that implements [`PeerRequest`]. A node sends it with [`Peers`] to one member, to several members, or to the
 //! owners of some slots. The request travels in a `CALL` frame, and its response comes back in an `ANSWER` frame.
 //!
-//! To add a request, implement the trait, list the type in `peer/server/calls.rs`, and describe it in docs/protocol.md.
+//! To add a request, implement the trait, list the type in `peer/server/calls.rs`, and describe it in docs/internals/protocol.md.
 //!
 //! [`probe`] and [`activity`] are different. Other programs send these two queries without a handshake, so they are plain RESP.
 

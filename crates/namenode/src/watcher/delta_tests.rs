@@ -1,4 +1,4 @@
-//! Tests that a subscriber which follows the rules of docs/protocol.md ends with the whole topology, however it lags.
+//! Tests that a subscriber which follows the rules of docs/internals/protocol.md ends with the whole topology, however it lags.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -138,7 +138,7 @@ impl Simulation<'_> {
     }
 
     /// Deletes the NameNode's store. The simulated NameNode does not wait for the nodes of its earlier cluster, so the empty nodes are
-    /// held back until one with data has registered (docs/recovery.md).
+    /// held back until one with data has registered (docs/guides/recovery.md).
     fn delete_store(&mut self) {
         let is_empty = |host: &u32| match self.world.persistence {
             Some(_) => !self.world.joined.borrow().contains(host),

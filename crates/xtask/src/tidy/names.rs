@@ -6,7 +6,7 @@ use super::source::{Source, is_word, words};
 use super::{File, Finding};
 
 /// The document that lists all rules, as rows `| R1 | ... |` of tables.
-const RULES: &str = "docs/protocol.md";
+const RULES: &str = "docs/internals/protocol.md";
 /// The first letters of rule numbers.
 const RULE_LETTERS: [char; 3] = ['R', 'I', 'S'];
 /// The keywords that declare a type.

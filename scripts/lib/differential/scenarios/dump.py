@@ -31,7 +31,7 @@ def run(comparison, random):
 
 
 def refusal(oracle_name, read, ours):
-    """Returns why the real server cannot take our key `k` (docs/limits.md), or None if it has to."""
+    """Returns why the real server cannot take our key `k` (docs/reference/limits.md), or None if it has to."""
     if read is read_expiring_hash and oracle_name.startswith("valkey"):
         return "Valkey does not read Redis's format of hash fields that expire."
     if read is read_stream and oracle_name.startswith("redis-7.0"):

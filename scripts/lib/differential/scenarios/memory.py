@@ -80,7 +80,7 @@ def before_exec(clients, node, command):
     subscriber.connection.send([[b"UNSUBSCRIBE"]])
     while b"unsubscribe" not in subscriber.connection.reply():
         pass
-    # The count that PUBLISH returns in a transaction is left out: see docs/limits.md.
+    # The count that PUBLISH returns in a transaction is left out: see docs/reference/limits.md.
     return [result if is_refused else result.split(b"\r\n")[2:], message, *keys]
 
 

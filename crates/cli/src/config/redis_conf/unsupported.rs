@@ -1,4 +1,4 @@
-//! The directives of Redis 6 to 8 and of Valkey for which annulet has no setting. `docs/settings.md` shows both tables.
+//! The directives of Redis 6 to 8 and of Valkey for which annulet has no setting. `docs/reference/settings.md` shows both tables.
 
 use super::parse::Directive;
 

@@ -1,4 +1,4 @@
-//! Commands of Redis and Valkey that annulet leaves out on purpose, with the reasons for error replies and `docs/commands.md`.
+//! Commands of Redis and Valkey that annulet leaves out on purpose, with the reasons for error replies and `docs/reference/commands.md`.
 
 use annulet_resp::Error;
 

@@ -1,5 +1,5 @@
 //! Tells the receiver of a link how old a request is, so that a request which the network has delayed does not run (rule R24 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! For example, a client sends FLUSHALL during a network partition, gets `-INDETERMINATE`, and later writes new keys. The FLUSHALL
 //! must not run when it finally arrives. The [fence](crate::state::slots::fence) stops such a request only if its slot has had

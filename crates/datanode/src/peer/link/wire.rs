@@ -1,4 +1,4 @@
-//! The frames that two nodes exchange on a peer link. docs/protocol.md shows each frame with an example.
+//! The frames that two nodes exchange on a peer link. docs/internals/protocol.md shows each frame with an example.
 //!
 //! A frame is a RESP array of bulk strings. Only the two most frequent frames, `FWD` and `RES`, have a [binary header](forward) instead.
 //! The *sender* is the node that has opened the connection, and the *receiver* is the other node.

@@ -280,7 +280,7 @@ impl CallReport {
         }
     }
 
-    /// Appends the report to the reply in `out`, for another node. docs/protocol.md has the format.
+    /// Appends the report to the reply in `out`, for another node. docs/internals/protocol.md has the format.
     pub(crate) fn append_to(&self, out: &mut BytesMut) {
         let start = out.len();
         let put_numbers =
