@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use crate::harness::words;
 
-/// Commands and their events, in order. `scripts/differential --events` compares random commands.
+/// Commands and their events, in order. `scripts/checks/differential --events` compares random commands.
 const EXPECTED: &str = include_str!("events/commands.txt");
 
 /// Runs a command in an unsharded database, where any keys may be used together. Returns its events, `None` if annulet does not

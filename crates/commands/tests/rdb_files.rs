@@ -1,4 +1,4 @@
-//! RDB files of real servers are read, and written again. `scripts/rdb --record` makes the files; `scripts/rdb` compares with the
+//! RDB files of real servers are read, and written again. `scripts/checks/rdb --record` makes the files; `scripts/checks/rdb` compares with the
 //! servers themselves.
 
 use annulet_commands::{

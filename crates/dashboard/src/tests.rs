@@ -1,4 +1,4 @@
-//! Tests of access control, events and the limits of the history. `scripts/dashboard` tests the page.
+//! Tests of access control, events and the limits of the history. `scripts/checks/dashboard` tests the page.
 
 use annulet_cluster::activity::Activity;
 use annulet_cluster::coordinator::Overview;

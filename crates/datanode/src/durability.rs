@@ -60,7 +60,7 @@
 //!
 //! The gate's rules are a pure state machine, [`annulet_cluster::gate`], which the model check runs through every order of events.
 //! Loom tries the interleavings of threads in three files only: [`gate`], [`positions`] and `pubsub/pending_messages.rs`. The log's
-//! queue and the streams are not among them. The simulator and `scripts/nemesis` test all parts together.
+//! queue and the streams are not among them. The simulator and `scripts/checks/nemesis` test all parts together.
 
 pub(crate) mod dedup;
 pub(crate) mod gate;

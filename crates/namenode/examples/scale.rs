@@ -1,4 +1,4 @@
-//! Measures one failover in a large cluster: DataNodes without data, and watchers, on real connections. `scripts/namenode-scale` runs it.
+//! Measures one failover in a large cluster: DataNodes without data, and watchers, on real connections. `scripts/checks/namenode-scale` runs it.
 //!
 //! `scale NAMENODE NODES WATCHERS` needs a new NameNode with one replica that waits for that many nodes. It prints one line of JSON.
 

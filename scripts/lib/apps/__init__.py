@@ -1,1 +1,1 @@
-"""How scripts/apps installs and runs the applications of scripts/apps.d."""
+"""How scripts/checks/apps installs and runs the applications of scripts/checks/apps.d."""

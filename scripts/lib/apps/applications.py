@@ -1,11 +1,11 @@
-"""The applications in scripts/apps.d, and how one is run."""
+"""The applications in scripts/checks/apps.d, and how one is run."""
 import os
 
 from .. import programs
 from . import packages
 from .packages import SOURCES
 
-# The programs in scripts/apps.d/failover, and the clients that each takes as its argument.
+# The programs in scripts/checks/apps.d/failover, and the clients that each takes as its argument.
 CLUSTER_CLIENTS = {"cluster_client.py": ("redis-py-cluster", "valkey-glide-cluster"),
                    "cluster_client.mjs": ("ioredis-cluster", "node-redis-cluster")}
 
@@ -35,7 +35,7 @@ def environment(port, cluster_port=0, cache_db=0, unsharded_db=1):
 
 
 def start(processes, path, folder, env, *arguments):
-    """Starts a program of scripts/apps.d. Files in `folder` are the signals between it and the runner; `env` has its variables."""
+    """Starts a program of scripts/checks/apps.d. Files in `folder` are the signals between it and the runner; `env` has its variables."""
     if path.suffix == ".py":
         argv = [packages.ARQ_PYTHON if path.stem.startswith("arq") else packages.PYTHON, path]
     elif path.suffix == ".rb":

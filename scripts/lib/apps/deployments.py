@@ -72,7 +72,7 @@ class ResizedCluster(Cluster):
         """The client port of the owner of the applications' unsharded database."""
         for port in self.nodes:
             client = Connection(port)
-            client.pipeline([["SELECT", self._unsharded_db], ["SET", "scripts/apps", 1]])
+            client.pipeline([["SELECT", self._unsharded_db], ["SET", "scripts/checks/apps", 1]])
             if str(self._unsharded_db) in client.info()["annulet_databases"].split(","):
                 return port
         raise Failed(f"no node owns unsharded database {self._unsharded_db}")

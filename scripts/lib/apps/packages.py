@@ -5,7 +5,7 @@ import sys
 from .. import ROOT, TARGET, Unavailable
 from ..processes import run
 
-SOURCES = ROOT / "scripts" / "apps.d"
+SOURCES = ROOT / "scripts/checks/apps.d"
 FOLDER = TARGET / "apps"
 PYTHON = FOLDER / "python" / "bin" / "python"
 # arq needs an older redis-py than the other applications.

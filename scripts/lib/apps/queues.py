@@ -16,7 +16,7 @@ SLOW_JOB_S = 0.5
 MAXMEMORY = b"32mb"
 # Errors that a healthy cluster never sends, even if the library survives them.
 CLUSTER_ERRORS = re.compile("INDETERMINATE|TRYAGAIN|CLUSTERDOWN")
-# Workers that also exit on Valkey (scripts/apps --valkey shows it). They are restarted, as by a service manager.
+# Workers that also exit on Valkey (scripts/checks/apps --valkey shows it). They are restarted, as by a service manager.
 EXITS_ON_VALKEY = {("haproxy", "arq")}
 # Jobs that may stay undone, as on Valkey. Celery pops a task and records it with a second command, so a worker can lose one
 # each time that its connections close.
@@ -24,7 +24,7 @@ LOSSES_ON_VALKEY = {("haproxy", "celery"): WORKERS * NODES}
 
 
 class Queue:
-    """A program in scripts/apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs), `full`, `failover` or `chaos`."""
+    """A program in scripts/checks/apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs), `full`, `failover` or `chaos`."""
 
     def __init__(self, path, scenario):
         self.path, self.scenario = path, scenario

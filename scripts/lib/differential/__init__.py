@@ -1,1 +1,1 @@
-"""The generator of commands and the comparisons of scripts/differential."""
+"""The generator of commands and the comparisons of scripts/checks/differential."""

@@ -1,4 +1,4 @@
-"""Tests of the parts of scripts/differential that need no server."""
+"""Tests of the parts of scripts/checks/differential that need no server."""
 import unittest
 
 from . import compare, grammar, command_filter, nested_commands

@@ -1,1 +1,1 @@
-"""The attacks and the checked load of scripts/hostile."""
+"""The attacks and the checked load of scripts/checks/hostile."""

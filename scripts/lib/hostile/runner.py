@@ -266,7 +266,7 @@ class Runner:
             print(f"hostile: {count} x {kind}; first: {first}")
         kinds = "" if len(self.options.only) == len(attackers.KINDS) else f" --only {','.join(self.options.only)}"
         container = f" --container-mib {self.options.container_mib}" if self.options.container_mib else ""
-        print(f"hostile: {'FAILED' if self.faults else 'no fault'}; again: scripts/hostile --seed {self.options.seed} "
+        print(f"hostile: {'FAILED' if self.faults else 'no fault'}; again: scripts/checks/hostile --seed {self.options.seed} "
               f"--seconds {self.options.seconds:.0f}{kinds}{container}")
         return 1 if self.faults else 0
 

@@ -1,4 +1,4 @@
-"""The parts of scripts/nemesis.
+"""The parts of scripts/checks/nemesis.
 
 network     hosts in network namespaces, with partitions and delay
 disk        a file system that can hang and lose power

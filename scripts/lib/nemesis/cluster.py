@@ -46,7 +46,7 @@ WAIT_FOR_THREADS = 0x40000000
 
 @dataclasses.dataclass(frozen=True)
 class Settings:
-    """The shape of a cluster. `scripts/nemesis --help` explains the fields that are options."""
+    """The shape of a cluster. `scripts/checks/nemesis --help` explains the fields that are options."""
 
     nodes: int = 3
     replicas: int = 1

@@ -8,7 +8,7 @@ import time
 from .. import EXIT_SKIPPED, ROOT
 from ..processes import Processes
 
-SCRIPT = "scripts/nemesis"
+SCRIPT = "scripts/checks/nemesis"
 POLL_INTERVAL_S = 0.2
 # The time that an interrupted run gets to thaw its disks and to stop its processes.
 CLEAN_UP_TIMEOUT_S = 30
@@ -45,12 +45,12 @@ MATRIX = dict(enumerate((
 
 
 def arguments_of_run(number):
-    """Returns the arguments of scripts/nemesis for a run of the matrix."""
+    """Returns the arguments of scripts/checks/nemesis for a run of the matrix."""
     return ["--seed", str(number), *MATRIX[number].split()]
 
 
 def run_all(runs, jobs):
-    """Runs scripts/nemesis once for each list of arguments in `runs`, `jobs` at a time. Returns the exit code for all together.
+    """Runs scripts/checks/nemesis once for each list of arguments in `runs`, `jobs` at a time. Returns the exit code for all together.
 
     It prints the last line of a run that has passed, and the whole output of any other run.
     """

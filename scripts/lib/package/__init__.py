@@ -1,1 +1,1 @@
-"""The parts of scripts/package."""
+"""The parts of scripts/checks/package."""

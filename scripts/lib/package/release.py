@@ -27,7 +27,7 @@ def build(annulet, folder, repository, base_image=None):
 
 
 def check(annulet):
-    """Builds a release and looks into its files. Other parts of scripts/package run the Debian package and the image."""
+    """Builds a release and looks into its files. Other parts of scripts/checks/package run the Debian package and the image."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
         build(annulet, folder, containers.REPOSITORY)

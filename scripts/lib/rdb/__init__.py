@@ -1,4 +1,4 @@
-"""The parts of scripts/rdb.
+"""The parts of scripts/checks/rdb.
 
 check       the scenarios for import --check
 data        values of every type and encoding, random writes, and the comparison of two servers

@@ -1,4 +1,4 @@
-"""The scenarios of scripts/rdb for `annulet import --check`, and for the check with which an import begins."""
+"""The scenarios of scripts/checks/rdb for `annulet import --check`, and for the check with which an import begins."""
 import re
 
 from ..processes import free_port

@@ -1,4 +1,4 @@
-"""The scenarios of scripts/rdb for sharded and unsharded databases side by side, and for the option --db."""
+"""The scenarios of scripts/checks/rdb for sharded and unsharded databases side by side, and for the option --db."""
 import contextlib
 import random
 import threading

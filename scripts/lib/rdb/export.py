@@ -1,4 +1,4 @@
-"""The scenarios of scripts/rdb for `annulet export`."""
+"""The scenarios of scripts/checks/rdb for `annulet export`."""
 import random
 import re
 import signal

@@ -1,4 +1,4 @@
-"""What scripts/rdb checks. Each scenario gets a `Setup` with an empty cluster, and may return figures as text."""
+"""What scripts/checks/rdb checks. Each scenario gets a `Setup` with an empty cluster, and may return figures as text."""
 import random
 import re
 import signal

@@ -1,4 +1,4 @@
-"""The cluster, the servers and the helpers that the scenarios of scripts/rdb share."""
+"""The cluster, the servers and the helpers that the scenarios of scripts/checks/rdb share."""
 import signal
 
 from .. import Failed, resp, wait_until

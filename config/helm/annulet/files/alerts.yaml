@@ -1,6 +1,6 @@
 # Prometheus alert rules for one cluster, whose NameNodes and DataNodes are all in one job. What to do: docs/reference/runbook.md
 # "critical" should page, and "warning" should not. The Helm chart replaces the job matcher, so every selector needs it.
-# Check changes with scripts/alerts.
+# Check changes with scripts/checks/alerts.
 groups:
   # Only the leader has the metrics of the cluster. Without `instance`, an alert outlasts a change of leader.
   - name: annulet-cluster

@@ -1,4 +1,4 @@
-//! Users: slow scripts, files, logs and the command line. `scripts/differential` compares the rules with Redis.
+//! Users: slow scripts, files, logs and the command line. `scripts/checks/differential` compares the rules with Redis.
 
 mod every_command;
 

@@ -144,7 +144,7 @@ fn money_is_all_there_when_the_node_that_holds_it_stood_still_for_a_second() {
 }
 
 #[test]
-#[ignore = "half a minute, built for release: scripts/large-migrations"]
+#[ignore = "half a minute, built for release: scripts/checks/large-migrations"]
 fn reads_elsewhere_are_about_as_fast_beside_transactions_as_beside_single_commands() {
     const ACCOUNTS: usize = 1000;
     let p99 = [TransferMethod::Commands, TransferMethod::TransactionsAndScripts].map(|by| {

@@ -1,4 +1,4 @@
-//! Commands that read their sources across slots and nodes. `scripts/differential --nodes 3` compares their replies with Valkey's.
+//! Commands that read their sources across slots and nodes. `scripts/checks/differential --nodes 3` compares their replies with Valkey's.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

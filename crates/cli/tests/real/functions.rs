@@ -1,4 +1,4 @@
-//! Functions in a cluster. `scripts/differential` compares their replies with Redis, and `scripts/rdb` checks backups and imports.
+//! Functions in a cluster. `scripts/checks/differential` compares their replies with Redis, and `scripts/checks/rdb` checks backups and imports.
 
 use std::time::Duration;
 

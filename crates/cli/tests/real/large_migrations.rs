@@ -1,5 +1,5 @@
 //! Slots that are hard to move: one with a value of 512 MiB, one with a string that grows all the time, and many that
-//! are written as fast as possible. `scripts/large-migrations` runs these tests in a release build; they print their measurements.
+//! are written as fast as possible. `scripts/checks/large-migrations` runs these tests in a release build; they print their measurements.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ fn noise(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "half a minute, built for release: scripts/large-migrations"]
+#[ignore = "half a minute, built for release: scripts/checks/large-migrations"]
 fn a_value_of_512_mib_moves_and_other_slots_do_not_stand_still() {
     const LARGE_BYTES: usize = 512 * MIB;
     let mut cluster = Cluster::start_alone(1);
@@ -143,7 +143,7 @@ fn block(number: u64) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "some seconds, built for release: scripts/large-migrations"]
+#[ignore = "some seconds, built for release: scripts/checks/large-migrations"]
 fn a_string_that_grows_as_fast_as_it_can_moves_in_the_end_and_loses_nothing() {
     // 240 MiB. A string that outgrows its buffer is copied to a larger one, whether it moves or not, and the allocator
     // keeps the old one for a second.
@@ -224,7 +224,7 @@ fn write(
 }
 
 #[test]
-#[ignore = "a quarter of a minute, built for release: scripts/large-migrations"]
+#[ignore = "a quarter of a minute, built for release: scripts/checks/large-migrations"]
 fn slots_that_are_written_a_hundred_thousand_times_a_second_move_and_lose_nothing() {
     const FILL_KEYS: usize = 1_000_000;
     const WRITERS: usize = 16;

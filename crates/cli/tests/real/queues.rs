@@ -70,7 +70,7 @@ fn each_element_of_a_queue_reaches_one_waiting_client_in_order_while_nodes_come_
 }
 
 #[test]
-#[ignore = "takes a minute; scripts/large-migrations runs it"]
+#[ignore = "takes a minute; scripts/checks/large-migrations runs it"]
 fn each_of_a_million_elements_reaches_one_of_a_hundred_waiting_clients() {
     each_element_is_popped_once_in_order(1_000_000, 100, 100, 2);
 }

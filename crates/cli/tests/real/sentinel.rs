@@ -1,4 +1,4 @@
-//! The Sentinel port. `scripts/apps --sentinel` tries it with real client libraries.
+//! The Sentinel port. `scripts/checks/apps --sentinel` tries it with real client libraries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;

@@ -1,6 +1,6 @@
 //! `annulet init`, `server`, `renew` and `recover`, with a real etcd. Machine N is the address 127.0.0.N.
 //!
-//! `scripts/package machines` has the faults that need network namespaces.
+//! `scripts/checks/package machines` has the faults that need network namespaces.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -412,21 +412,21 @@ fn assert_clean(budget: Budget) {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn switches_keep_the_key_linearizable_in_every_order_of_events() {
     assert_clean(Budget { switches: 2, faults: 1 });
     assert_clean(Budget { switches: 1, faults: 2 });
 }
 
 #[test]
-#[ignore = "scripts/model --long runs it"]
+#[ignore = "scripts/checks/model --long runs it"]
 fn more_switches_and_faults_keep_the_key_linearizable_too() {
     assert_clean(Budget { switches: 3, faults: 1 });
     assert_clean(Budget { switches: 2, faults: 2 });
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn every_mutant_of_the_switch_is_found() {
     use Mutant::*;
     // Each mutant gets the smallest budget that shows it.

@@ -1,6 +1,6 @@
 //! The search finds no violation in the real machines, and one in every mutant.
 //!
-//! With 16384 slots a step of the NameNode takes milliseconds. `scripts/model` builds the tests with few slots; one
+//! With 16384 slots a step of the NameNode takes milliseconds. `scripts/checks/model` builds the tests with few slots; one
 //! test runs in every build, so that the model keeps working.
 
 use std::time::Instant;
@@ -109,7 +109,7 @@ fn without_faults_every_order_of_events_ends_well() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn no_single_fault_breaks_an_invariant() {
     for kind in KINDS {
         assert_clean(kind.0, faults(&[kind]));
@@ -117,7 +117,7 @@ fn no_single_fault_breaks_an_invariant() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn a_name_node_on_a_backup_takes_nothing_from_an_owner_that_lives() {
     assert_clean("a backup", BACKUP);
     let late = FaultBudget { writes: 0, faults: 3, waits: 1, ..BACKUP };
@@ -125,14 +125,14 @@ fn a_name_node_on_a_backup_takes_nothing_from_an_owner_that_lives() {
 }
 
 #[test]
-#[ignore = "the long form: scripts/model --long"]
+#[ignore = "the long form: scripts/checks/model --long"]
 fn a_name_node_on_a_backup_survives_a_node_that_returns_late() {
     let late = FaultBudget { faults: 4, waits: 1, queries: 1, ..BACKUP };
     assert_clean("a backup, and an absent node that asks again later", late);
 }
 
 #[test]
-#[ignore = "the long form: scripts/model --long"]
+#[ignore = "the long form: scripts/checks/model --long"]
 fn a_name_node_on_a_backup_survives_the_death_of_a_node() {
     let dead = FaultBudget { faults: 3, crashes: 1, ..BACKUP };
     // More than three million states: searched in part, as the pairs below.
@@ -142,7 +142,7 @@ fn a_name_node_on_a_backup_survives_the_death_of_a_node() {
 /// Two faults of any kind are two faults of some pair of kinds: each pair is searched separately, with the memory for
 /// one. Prints which pairs exceeded the limit, and how far they were searched.
 #[test]
-#[ignore = "the long form: scripts/model --long"]
+#[ignore = "the long form: scripts/checks/model --long"]
 fn no_two_faults_break_an_invariant() {
     let limit = std::env::var("ANNULET_MODEL_STATES").ok().and_then(|limit| limit.parse().ok());
     let limit = limit.unwrap_or(PAIR_STATES_MAX);
@@ -164,7 +164,7 @@ fn no_two_faults_break_an_invariant() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn every_mutant_is_found() {
     let one = |budget: FaultBudget| FaultBudget { writes: 2, faults: 1, ..budget };
     let mutants = [

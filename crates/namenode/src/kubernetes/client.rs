@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs an API server: scripts/kubernetes store"]
+    #[ignore = "needs an API server: scripts/checks/kubernetes store"]
     fn a_token_that_was_replaced_is_used_at_once() {
         let account = PathBuf::from(std::env::var_os("ANNULET_TEST_KUBERNETES").unwrap());
         let directory = tempfile::tempdir().unwrap();

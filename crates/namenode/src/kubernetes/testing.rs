@@ -1,5 +1,5 @@
 //! The Kubernetes API for tests. It is in memory, unless `ANNULET_TEST_KUBERNETES` names a directory with the files of a service
-//! account and the file `address`. `scripts/kubernetes store` runs the tests in that way, against a real API server.
+//! account and the file `address`. `scripts/checks/kubernetes store` runs the tests in that way, against a real API server.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Concurrent access to a few slots, mainly for the sanitizers (`scripts/sanitize`).
+//! Concurrent access to a few slots, mainly for the sanitizers (`scripts/checks/sanitize`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,6 @@
 //! Properties of the planner, on clusters with random weights, zones, memory limits and databases.
 //!
-//! `scripts/model` runs many more cases than `cargo test`, because its build has few slots. `PROPTEST_RNG_SEED` chooses other cases.
+//! `scripts/checks/model` runs many more cases than `cargo test`, because its build has few slots. `PROPTEST_RNG_SEED` chooses other cases.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

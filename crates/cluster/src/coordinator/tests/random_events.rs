@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The build of `scripts/model` has few slots, and so can run many more histories.
+/// The build of `scripts/checks/model` has few slots, and so can run many more histories.
 const CASES: u32 = if cfg!(annulet_few_slots) { 300 } else { 24 };
 pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 

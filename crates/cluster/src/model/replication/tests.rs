@@ -69,7 +69,7 @@ fn assert_clean_in_part<'a>(scenarios: impl IntoIterator<Item = Scenario<'a>>, s
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn one_replica_survives_any_fault() {
     for start in STARTS {
         for fault in FAULTS {
@@ -79,7 +79,7 @@ fn one_replica_survives_any_fault() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn a_slot_is_emptied_only_when_its_holders_are_restarted_or_forgotten() {
     for events in
         ["write fail fail forget forget", "write fail restart forget", "write restart restart"]
@@ -89,7 +89,7 @@ fn a_slot_is_emptied_only_when_its_holders_are_restarted_or_forgotten() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn a_node_that_misses_configurations_survives_a_failover() {
     for start in [Start::Settled, FULL_SYNC, MOVE] {
         assert_clean((3, 1, start, "write fail reconnect"));
@@ -97,7 +97,7 @@ fn a_node_that_misses_configurations_survives_a_failover() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn two_replicas_survive_a_failover() {
     assert_clean((3, 2, Start::Settled, "write write fail"));
     assert_clean((3, 2, Start::Settled, "write read fail"));
@@ -106,7 +106,7 @@ fn two_replicas_survive_a_failover() {
 }
 
 #[test]
-#[ignore = "the long form: scripts/model --long"]
+#[ignore = "the long form: scripts/checks/model --long"]
 fn no_two_faults_break_an_invariant() {
     let pairs = (0..FAULTS.len())
         .flat_map(|first| FAULTS[first..].iter().map(move |second| (FAULTS[first], second)));
@@ -123,7 +123,7 @@ fn no_two_faults_break_an_invariant() {
 }
 
 #[test]
-#[ignore = "the long form: scripts/model --long"]
+#[ignore = "the long form: scripts/checks/model --long"]
 fn longer_sequences_of_faults_break_no_invariant() {
     let scenarios = [
         (2, 1, Start::Settled, "write fail fail restart forget"),
@@ -138,7 +138,7 @@ fn longer_sequences_of_faults_break_no_invariant() {
 }
 
 #[test]
-#[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
+#[cfg_attr(not(annulet_few_slots), ignore = "scripts/checks/model runs it with few slots")]
 fn every_mutant_is_found() {
     let mutants = [
         (Mutant::M3, (3, 1, Start::Settled, "write fail"), "I14"),

@@ -163,7 +163,7 @@ fn largest_state() -> DurableState {
 }
 
 #[test]
-#[ignore = "takes several seconds: scripts/kubernetes store"]
+#[ignore = "takes several seconds: scripts/checks/kubernetes store"]
 fn the_largest_state_fits() {
     let secrets = Secrets::default();
     let state = largest_state();

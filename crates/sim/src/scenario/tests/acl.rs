@@ -1,4 +1,4 @@
-//! Users in a cluster: on every node, after restarts, on open connections. `scripts/differential` compares the rules with Redis.
+//! Users in a cluster: on every node, after restarts, on open connections. `scripts/checks/differential` compares the rules with Redis.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Functions in a cluster. `scripts/differential` compares their replies with Redis.
+//! Functions in a cluster. `scripts/checks/differential` compares their replies with Redis.
 
 use super::failover::kill_owner_with_reply;
 use super::*;

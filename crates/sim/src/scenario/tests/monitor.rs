@@ -1,4 +1,4 @@
-//! MONITOR in a cluster. `scripts/differential` compares its lines with those of Redis.
+//! MONITOR in a cluster. `scripts/checks/differential` compares its lines with those of Redis.
 
 use super::*;
 

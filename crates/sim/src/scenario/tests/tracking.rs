@@ -1,4 +1,4 @@
-//! CLIENT TRACKING: a client-side cache keeps no stale value. `scripts/differential --scenarios tracking` compares the modes.
+//! CLIENT TRACKING: a client-side cache keeps no stale value. `scripts/checks/differential --scenarios tracking` compares the modes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-"""What scripts/apps --sentinel tells an application in Python. It gets no address of a master."""
+"""What scripts/checks/apps --sentinel tells an application in Python. It gets no address of a master."""
 import os
 
 SENTINELS = [(os.environ["SENTINEL_HOST"], int(port)) for port in os.environ["SENTINEL_PORTS"].split(",")]

@@ -1,4 +1,4 @@
-// What scripts/apps tells an application: where to connect, and whether the cluster is still being changed.
+// What scripts/checks/apps tells an application: where to connect, and whether the cluster is still being changed.
 import fs from "node:fs";
 import path from "node:path";
 
