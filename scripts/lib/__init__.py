@@ -1,15 +1,16 @@
 """What the programs in scripts/ are made of. Python's standard library only.
 
-resp        the Redis protocol
-processes   starting programs, measuring them, and stopping them whatever happens
-programs    where annulet, Valkey, Redis and other programs come from
-servers     a cluster of annulet, and single servers
-cgroups     memory limits like those of a container
-fill        keys that make a node full
-records     realistic values that can be compressed
-browser     headless Chromium
+resp          the Redis protocol
+processes     starting programs, measuring them, and stopping them whatever happens
+programs      where annulet, Valkey, Redis and other programs come from
+servers       a cluster of annulet, and single servers
+checked_load  clients that notice a lost or repeated write
+cgroups       memory limits like those of a container
+containers    images and systems for the tests of the packages and the chart
+fill          keys that make a node full
+records       realistic values that can be compressed
 
-Each subpackage belongs to the script of its name.
+Each subpackage belongs to the program of its name, in scripts/ or scripts/checks/.
 """
 import os
 import pathlib

@@ -4,8 +4,8 @@ import http.client
 import json
 import os
 
-from . import Failed, programs, wait_until
-from .processes import START_TIMEOUT_S, free_port
+from .. import Failed, programs, wait_until
+from ..processes import START_TIMEOUT_S, free_port
 
 FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update",
          "--disable-sync", "--disable-dev-shm-usage", "--no-proxy-server", "--hide-scrollbars"]
