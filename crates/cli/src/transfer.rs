@@ -45,20 +45,13 @@ pub(crate) struct StopRequest {
     temporary_files: Arc<Mutex<Vec<PathBuf>>>,
 }
 
-/// Returns whether SIGHUP would end the process: not under nohup(1). False where that is unknown.
-fn is_hangup_fatal() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|it| it & 1 == 0)
-}
-
 impl StopRequest {
     /// Begins to receive the signals. `advice` is printed if the process ends at once.
     pub(crate) fn listen(advice: &'static str) -> CliResult<Self> {
         let failed = |error| CliError::Failed(format!("cannot receive signals: {error}"));
         let mut signals = StopSignals::listen(HangupAction::Terminate).map_err(failed)?;
         let request = Self::default();
-        if is_hangup_fatal() {
+        if annulet_net::process::is_hangup_fatal() {
             let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
             let shared = request.clone();
             tokio::spawn(async move {

@@ -23,14 +23,14 @@ pub fn unix_micros() -> u64 {
 /// that has expired long ago.
 #[cfg(not(annulet_sim))]
 pub fn boot_millis() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = rustix::time::clock_gettime(crate::os::BOOT_CLOCK);
     time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
 /// Returns the clock of [`boot_millis`] in nanoseconds.
 #[cfg(not(annulet_sim))]
 pub fn boot_nanos() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = rustix::time::clock_gettime(crate::os::BOOT_CLOCK);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 

@@ -11,6 +11,8 @@ pub mod http;
 pub mod leader;
 pub mod limiter;
 pub mod log;
+#[cfg_attr(annulet_sim, allow(dead_code))]
+mod os;
 pub mod process;
 pub mod random;
 mod reload;

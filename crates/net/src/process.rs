@@ -1,15 +1,11 @@
 //! Statistics of this process and machine from the operating system and the allocator, and signals between a parent and its children.
 
-mod memory_limit;
-
-use std::io::Read;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use rustix::process::{Pid, Signal};
 
-use crate::clock;
-
-pub use memory_limit::{memory_limit_bytes, reserve_memory};
+use crate::{clock, os};
 
 /// The number of SIGXFSZ, which a process gets for a write beyond its limit on the size of files.
 pub const FILE_SIZE_SIGNAL: i32 = Signal::XFSZ.as_raw();
@@ -37,11 +33,17 @@ pub fn terminate(child: &std::process::Child) {
 }
 
 /// Makes the kernel kill this process when the thread ends that has started it. This also holds after `exec`.
+/// Does nothing on macOS.
 ///
 /// # Errors
 /// When the kernel refuses.
 pub fn die_with_parent() -> std::io::Result<()> {
-    Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
+    os::die_with_parent()
+}
+
+/// Returns whether SIGHUP would end the process, which it does not under nohup(1). False where that is unknown.
+pub fn is_hangup_fatal() -> bool {
+    os::ignored_signals().is_some_and(|signals| signals & 1 == 0)
 }
 
 /// Returns the process id.
@@ -98,9 +100,8 @@ pub fn conserve_memory(conserves: bool) {
 
 /// Keeps the process from getting further transparent huge pages, until it ends.
 pub fn disable_huge_pages() {
-    // After a failure the process only needs more memory.
-    #[cfg(all(target_os = "linux", not(annulet_sim)))]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    #[cfg(not(annulet_sim))]
+    os::disable_huge_pages();
 }
 
 /// Returns the bytes between allocations in the pages that the allocator uses now; 0 when [`set_allocator_stats_hook`] was not called.
@@ -127,33 +128,48 @@ pub fn allocator() -> Option<AllocatorStats> {
 
 /// Returns the resident memory of the process in bytes; 0 when it is unknown.
 pub fn resident_bytes() -> u64 {
-    statm_bytes(1)
+    unless_simulated(os::resident_and_mapped_bytes).map_or(0, |(resident, _)| resident)
 }
 
-/// Returns the resident memory without mapped files, which the system can take back, in bytes.
+/// Returns the resident memory without mapped files, which the system can take back, in bytes; 0 when it is unknown.
 pub fn anonymous_bytes() -> u64 {
-    statm_bytes(1).saturating_sub(statm_bytes(2))
-}
-
-fn statm_bytes(field: usize) -> u64 {
-    // The memory of the simulator says nothing about its hosts.
-    if cfg!(annulet_sim) {
-        return 0;
-    }
-    let statm = read_line("/proc/self/statm").unwrap_or_default();
-    let pages =
-        statm.split_ascii_whitespace().nth(field).and_then(|pages| pages.parse::<u64>().ok());
-    pages.map_or(0, |pages| pages * rustix::param::page_size() as u64)
+    let (resident, mapped) = unless_simulated(os::resident_and_mapped_bytes).unwrap_or_default();
+    resident.saturating_sub(mapped)
 }
 
 /// Returns the memory of the machine in bytes; 0 when it is unknown.
 pub fn system_memory_bytes() -> u64 {
-    kibibytes("/proc/meminfo", "MemTotal:")
+    unless_simulated(os::system_memory_bytes).unwrap_or(0)
 }
 
 /// Returns the bytes that the machine can still give to its processes without swapping, if that is known.
 pub fn available_memory_bytes() -> Option<u64> {
-    Some(kibibytes("/proc/meminfo", "MemAvailable:")).filter(|bytes| *bytes > 0)
+    unless_simulated(os::available_memory_bytes)
+}
+
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Leaves this many bytes of the machine or container to other processes, but at most half. Call it before [`memory_limit_bytes`].
+pub fn reserve_memory(bytes: u64) {
+    RESERVED_BYTES.store(bytes, Relaxed);
+}
+
+/// Returns how many bytes of memory this process can have: the smallest of the machine's memory, the limit of its
+/// container or service, and the address space that was free at the first call.
+/// `u64::MAX`: there is no limit. Later calls return the same value.
+pub fn memory_limit_bytes() -> u64 {
+    static LIMIT: OnceLock<u64> = OnceLock::new();
+    let read = || {
+        let shared = os::system_memory_bytes().into_iter().chain(os::container_limit_bytes()).min();
+        let own = shared.map(|shared| shared - RESERVED_BYTES.load(Relaxed).min(shared / 2));
+        own.into_iter().chain(os::free_address_space_bytes()).min()
+    };
+    *LIMIT.get_or_init(|| unless_simulated(read).unwrap_or(u64::MAX))
+}
+
+/// Reads a figure of the real machine, which says nothing about the hosts of a simulation.
+fn unless_simulated<T>(read: impl FnOnce() -> Option<T>) -> Option<T> {
+    if cfg!(annulet_sim) { None } else { read() }
 }
 
 /// Open files that a process needs for other things than clients: its ports and stores, links between nodes, migrations.
@@ -164,11 +180,13 @@ const RESERVED_FILES: u64 = 512;
 pub fn connections_max() -> usize {
     #[cfg(not(annulet_sim))]
     let open_files_max = {
-        use rustix::process::{Resource, getrlimit, setrlimit};
-        let mut limit = getrlimit(Resource::Nofile);
-        limit.current = limit.maximum;
-        // On an error the previous limit still holds.
-        let _ = setrlimit(Resource::Nofile, limit);
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+        /// `OPEN_MAX` of macOS, which may refuse its own hard limit, because that is infinite.
+        const FALLBACK_FILES: u64 = 10_240;
+        let limit = getrlimit(Resource::Nofile);
+        let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+        // After two errors the previous limit still holds.
+        let _ = raise(limit.maximum).or_else(|_| raise(limit.current.max(Some(FALLBACK_FILES))));
         getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
     };
     #[cfg(annulet_sim)]
@@ -183,15 +201,7 @@ fn connection_limit(open_files_max: u64) -> usize {
 
 /// Returns the CPU time of this process in seconds, in the program and in the kernel.
 pub fn cpu_seconds() -> (f64, f64) {
-    // Fields 14 and 15 of /proc/self/stat, in clock ticks; the program's name before them may contain spaces.
-    let read = || -> Option<(f64, f64)> {
-        let stat = read_line("/proc/self/stat")?;
-        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-        let per_second = rustix::param::clock_ticks_per_second() as f64;
-        let mut seconds = || Some(fields.next()?.parse::<f64>().ok()? / per_second);
-        Some((seconds()?, seconds()?))
-    };
-    read().unwrap_or_default()
+    os::cpu_seconds().unwrap_or_default()
 }
 
 /// Returns the name of this machine.
@@ -207,30 +217,8 @@ pub fn operating_system() -> String {
     format!("{name} {release} {machine}")
 }
 
-/// Returns the first KiB of a file of `/proc` that has one line. That takes half as many system calls as reading the file to its end.
-fn read_line(file: &str) -> Option<String> {
-    let mut buffer = [0; 1024];
-    let length = std::fs::File::open(file).ok()?.read(&mut buffer).ok()?;
-    Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
-}
-
-fn kibibytes(file: &str, field: &str) -> u64 {
-    // The machine of the simulator says nothing about its hosts.
-    if cfg!(annulet_sim) {
-        return 0;
-    }
-    let read = || -> Option<u64> {
-        let text = std::fs::read_to_string(file).ok()?;
-        let rest = text.lines().find_map(|line| line.strip_prefix(field))?;
-        rest.trim().strip_suffix("kB")?.trim().parse().ok()
-    };
-    read().map_or(0, |kibibytes: u64| kibibytes * 1024)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use super::*;
 
     #[test]
@@ -238,7 +226,7 @@ mod tests {
         static ASKED: AtomicU64 = AtomicU64::new(0);
         assert_eq!(allocator(), None, "no hook is set");
         set_allocator_stats_hook(|| {
-            let allocated_bytes = ASKED.fetch_add(1, Ordering::Relaxed);
+            let allocated_bytes = ASKED.fetch_add(1, Relaxed);
             Some(AllocatorStats { allocated_bytes, ..AllocatorStats::default() })
         });
         let started = clock::boot_millis();
@@ -264,5 +252,12 @@ mod tests {
     fn the_process_takes_some_memory_and_the_machine_has_more() {
         assert!(resident_bytes() > 0 && system_memory_bytes() > resident_bytes());
         assert!(operating_system().starts_with("Linux "));
+    }
+
+    #[test]
+    fn the_limit_is_no_more_than_the_machine_has_and_stays_the_same() {
+        let limit = memory_limit_bytes();
+        assert!(limit > 0 && limit <= system_memory_bytes());
+        assert_eq!(memory_limit_bytes(), limit);
     }
 }

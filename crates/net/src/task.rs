@@ -6,33 +6,16 @@ use std::io;
 
 use tokio::task::JoinHandle;
 
-/// Added to the niceness of background threads. It gives them a third of the weight of other threads: they yield to
-/// threads that are rarely busy, and still make progress beside those that always are. See nice(2).
-#[cfg(all(target_os = "linux", not(annulet_sim)))]
-const BACKGROUND_NICE: i32 = 5;
-
-/// Lowers the priority of this thread.
 #[cfg(not(annulet_sim))]
-fn lower_priority() {
-    // On other systems the call would concern the whole process.
-    #[cfg(target_os = "linux")]
-    {
-        thread_local! { static IS_LOWERED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) }; }
-        if !IS_LOWERED.replace(true) {
-            // Without it everything works, with higher latencies.
-            let _ = rustix::process::nice(BACKGROUND_NICE);
-        }
-    }
-}
+use crate::os;
 
 /// Lets a thread with a higher priority run, between two parts of long work.
 ///
 /// Linux may be configured to interrupt a thread only when it enters the kernel, or at the timer, which comes every 1
-/// to 10 ms (`PREEMPT_LAZY`). This is the shortest system call. `sched_yield` would also yield to threads with the same
-/// priority.
+/// to 10 ms (`PREEMPT_LAZY`).
 pub fn preemption_point() {
-    #[cfg(all(target_os = "linux", not(annulet_sim)))]
-    let _ = rustix::process::getpid();
+    #[cfg(not(annulet_sim))]
+    os::preemption_point();
 }
 
 /// Sleeps briefly if 250 µs have passed since this thread last slept here. Background threads call this between two steps of their
@@ -64,7 +47,7 @@ where
 {
     thread(name, move || {
         #[cfg(not(annulet_sim))]
-        lower_priority();
+        os::lower_thread_priority();
         work()
     })
 }
@@ -121,7 +104,7 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
 #[cfg(not(annulet_sim))]
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_blocking(move || {
-        lower_priority();
+        os::lower_thread_priority();
         work()
     })
 }
@@ -141,7 +124,7 @@ pub fn on_new_thread<T: Send + 'static>(
 ) -> Option<T> {
     let thread = std::thread::Builder::new().name(name.to_owned());
     let thread = thread.spawn(move || {
-        lower_priority();
+        os::lower_thread_priority();
         work()
     });
     let thread = thread.ok()?;

@@ -54,12 +54,7 @@ impl File {
 
     /// Allocates disk space for `bytes` from `offset` on, if the file system can. The length of the file stays.
     pub fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        use rustix::io::Errno;
-        match fallocate(&self.0, FallocateFlags::KEEP_SIZE, offset, bytes) {
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        crate::os::allocate(&self.0, offset, bytes)
     }
 
     /// Makes content and length durable. After an error, what was written since the last sync has to be written again: Linux

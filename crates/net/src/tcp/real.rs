@@ -12,6 +12,8 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use tokio::io::Interest;
 
+use crate::os;
+
 pub use listener::TcpListener;
 pub use tokio::net::TcpStream;
 pub(super) use tokio::net::lookup_host;
@@ -19,7 +21,6 @@ pub(super) use tokio::net::lookup_host;
 /// Connections that may wait to be accepted; the kernel cuts it to net.core.somaxconn.
 const BACKLOG_CONNECTIONS: i32 = 1024;
 /// Unsent bytes that the kernel accepts on a connection with [`limit_unsent`].
-#[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 128 * 1024;
 /// Idle time before the kernel probes a connection, in seconds, as in Redis.
 const KEEPALIVE_S: u64 = 300;
@@ -132,9 +133,7 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 /// # Errors
 /// When the connection is already broken.
 pub fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;
-    Ok(())
+    os::limit_unsent(&socket2::SockRef::from(stream), UNSENT_BYTES)
 }
 
 /// Writes as much as the kernel takes at once, even if the runtime has not seen the connection become writable. The kernel
@@ -159,8 +158,7 @@ pub fn all_sent(stream: &TcpStream) -> impl Future<Output = io::Result<()>> + us
     let socket = stream.as_fd().try_clone_to_owned().map(Socket::from);
     async move {
         let socket = socket?;
-        #[cfg(target_os = "linux")]
-        socket.set_tcp_notsent_lowat(1)?;
+        os::limit_unsent(&socket, 1)?;
         TcpStream::from_std(socket.into())?.writable().await
     }
 }

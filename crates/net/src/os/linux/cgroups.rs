@@ -1,56 +1,17 @@
-//! The memory that this process may take: that of the machine, or less in a container or under a service manager.
+//! The memory limits of control groups, which containers and service managers set.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::system_memory_bytes;
-
-static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
-
-/// Leaves this many bytes of the machine or container to other processes, but at most half. Call it before [`memory_limit_bytes`].
-pub fn reserve_memory(bytes: u64) {
-    RESERVED_BYTES.store(bytes, Relaxed);
-}
-
-/// Returns how many bytes of memory this process can have: the smallest of the machine's memory, the limits of its
-/// control groups and their parents (versions 1 and 2), and the address space that was free at the first call.
-/// `u64::MAX`: there is no limit. Later calls return the same value.
-pub fn memory_limit_bytes() -> u64 {
-    static LIMIT: OnceLock<u64> = OnceLock::new();
-    *LIMIT.get_or_init(|| {
-        // The limits of the simulator's machine are not those of its hosts.
-        if cfg!(annulet_sim) {
-            return u64::MAX;
-        }
-        let machine = match system_memory_bytes() {
-            0 => u64::MAX,
-            bytes => bytes,
-        };
-        let own = match machine.min(cgroup_limit_bytes()) {
-            u64::MAX => u64::MAX,
-            shared => shared - RESERVED_BYTES.load(Relaxed).min(shared / 2),
-        };
-        own.min(free_address_space_bytes())
-    })
-}
-
-/// Returns the address space that `ulimit -v` leaves. Threads and the allocator reserve addresses that they do not use.
-fn free_address_space_bytes() -> u64 {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::As).current;
-    let mapped = super::kibibytes("/proc/self/status", "VmSize:");
-    limit.map_or(u64::MAX, |limit| limit.saturating_sub(mapped))
-}
-
-fn cgroup_limit_bytes() -> u64 {
+/// Returns the smallest limit of the control groups of this process and of their parents (versions 1 and 2), in bytes.
+pub(crate) fn container_limit_bytes() -> Option<u64> {
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let mounts = read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let limits = limit_files(&groups, &mounts).into_iter().filter_map(|file| {
         // "max" in version 2 means no limit.
         read_to_string(file).ok()?.trim().parse().ok()
     });
-    limits.min().unwrap_or(u64::MAX)
+    limits.min()
 }
 
 /// Returns the files that may hold a limit for a process with this `/proc/self/cgroup` and `/proc/self/mountinfo`:
@@ -120,12 +81,5 @@ mod tests {
         assert_eq!(files(groups, mounts), ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]);
         let elsewhere = "4:memory:/outer/1f\n";
         assert_eq!(files(elsewhere, mounts), ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]);
-    }
-
-    #[test]
-    fn the_limit_is_no_more_than_the_machine_has_and_stays_the_same() {
-        let limit = memory_limit_bytes();
-        assert!(limit > 0 && limit <= system_memory_bytes());
-        assert_eq!(memory_limit_bytes(), limit);
     }
 }

@@ -1,0 +1,13 @@
+//! What differs between operating systems. No other module of a server asks on which system it runs.
+//!
+//! Linux is for production. macOS is for `annulet dev`, and has a simpler substitute for each function.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(not(target_os = "linux"))]
+mod macos;
+
+#[cfg(target_os = "linux")]
+pub(crate) use linux::*;
+#[cfg(not(target_os = "linux"))]
+pub(crate) use macos::*;
