@@ -30,7 +30,7 @@ const COMPRESSED: u8 = 1;
 /// The bit that marks the pointer to a block whose string did not shrink. It is only a hint, which a clone or a change drops.
 const INCOMPRESSIBLE: u8 = 2;
 
-/// Bytes of an address that the table keeps. User-space addresses fit in 47 bits unless a program asks for more.
+/// Bytes of an address that the table keeps. User-space addresses fit in 48 bits unless a program asks for more.
 const ADDRESS_BYTES: usize = 6;
 const _: () = assert!(usize::BITS == 64, "six bytes are kept of the eight that an address has");
 

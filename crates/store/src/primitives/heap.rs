@@ -11,8 +11,13 @@ const QUANTUM_BYTES: usize = 8;
 /// log2 of the number of size classes in each doubling.
 const LG_CLASSES_PER_DOUBLING: u32 = 2;
 /// Larger allocations take exactly as many pages as they need.
-const CLASS_BYTES_MAX: usize = 32 * 1024;
-const PAGE_BYTES: usize = 4 * 1024;
+const CLASS_BYTES_MAX: usize = 8 * PAGE_BYTES;
+/// The size of jemalloc's pages. On ARM it is the largest page size that the system's kernels may have.
+const PAGE_BYTES: usize = match (cfg!(target_arch = "aarch64"), cfg!(target_vendor = "apple")) {
+    (true, true) => 16 * 1024,
+    (true, false) => 64 * 1024,
+    (false, _) => 4 * 1024,
+};
 
 /// An allocator wrapper that guarantees every alignment on top of size classes that are multiples of 8 bytes.
 ///
