@@ -24,7 +24,7 @@ LOSSES_ON_VALKEY = {("haproxy", "celery"): WORKERS * NODES}
 
 
 class Queue:
-    """A program in scripts/checks/apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs), `full`, `failover` or `chaos`."""
+    """A program in apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs), `full`, `failover` or `chaos`."""
 
     def __init__(self, path, scenario):
         self.path, self.scenario = path, scenario

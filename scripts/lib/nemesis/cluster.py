@@ -352,7 +352,7 @@ wait"""
 
 
 class ThreeMachineCluster(Cluster):
-    """Three machines with a member of etcd, a NameNode and a DataNode each. As in docs/guides/deployment.md, a NameNode uses the local member."""
+    """Three machines with a member of etcd, a NameNode and a DataNode each. A NameNode uses its own member (docs/guides/deployment.md)."""
 
     def _create_namenodes_and_datanodes(self):
         machines = [self._add_service(f"machine-{number}") for number in (1, 2, 3)]
