@@ -23,7 +23,6 @@ impl Client {
     /// Runs a blocking command. It is sent again only when a reply says that it did not run.
     pub(crate) async fn run_blocking(&self, request: BlockingRequest) -> Result<Value, Error> {
         let BlockingRequest { slot, timeout, reads_from_end, .. } = request;
-        let now = || Duration::from_millis(clock::boot_millis());
         let mut first_sent = None;
         let mut budget = RetryBudget::new(self.timeout);
         loop {
@@ -32,7 +31,7 @@ impl Client {
                 .checkout(Port::Client, slot, Command::new("CLIENT").arg("ID"), &mut budget)
                 .await?;
             let node = connection.address.clone();
-            let sent = now();
+            let sent = clock::elapsed();
             let elapsed = sent - *first_sent.get_or_insert(sent);
             let left = timeout.saturating_sub(elapsed);
             let mut wait = RetryBudget::new(left.saturating_add(self.timeout));
@@ -44,7 +43,7 @@ impl Client {
                 error = departure, if knows_members => return Err(error),
             };
             // The wait for an element leaves the time for retries untouched.
-            budget.extend((now() - sent).min(left));
+            budget.extend((clock::elapsed() - sent).min(left));
             // A late CLIENT UNBLOCK must not reach the next command on the connection.
             if !is_unblocking {
                 self.shared.pool.release(connection);

@@ -1,7 +1,8 @@
 //! The clocks: wall time for expiry, boot time for timeouts.
 
+use std::time::Duration;
 #[cfg(not(annulet_sim))]
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(annulet_sim)]
 use crate::sim;
@@ -12,70 +13,65 @@ pub fn unix_millis() -> u64 {
 }
 
 /// Returns the wall time in microseconds since 1970; 0 when the clock is set to an earlier time.
-#[cfg(not(annulet_sim))]
 pub fn unix_micros() -> u64 {
+    #[cfg(annulet_sim)]
+    return sim::unix_micros();
+    #[cfg(not(annulet_sim))]
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+}
+
+/// Returns the time since an unspecified moment, to measure durations on any operating system.
+pub fn elapsed() -> Duration {
+    #[cfg(annulet_sim)]
+    return sim::uptime();
+    #[cfg(not(annulet_sim))]
+    {
+        static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+        START.elapsed()
+    }
 }
 
 /// Returns the milliseconds since the machine booted, including suspended time (CLOCK_BOOTTIME).
 ///
 /// Timeouts between machines use it: CLOCK_MONOTONIC stops while a machine sleeps, so that a node could keep a lease
 /// that has expired long ago.
-#[cfg(not(annulet_sim))]
+#[cfg(feature = "server")]
 pub fn boot_millis() -> u64 {
-    let time = rustix::time::clock_gettime(crate::os::BOOT_CLOCK);
-    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+    boot_nanos() / 1_000_000
 }
 
-/// Returns the clock of [`boot_millis`] in nanoseconds.
-#[cfg(not(annulet_sim))]
+/// Returns the clock of [`boot_millis`] in nanoseconds. A crash of a simulated host's software does not reset it.
+#[cfg(feature = "server")]
 pub fn boot_nanos() -> u64 {
-    let time = rustix::time::clock_gettime(crate::os::BOOT_CLOCK);
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
-/// Returns the clock of [`boot_millis`] in nanoseconds.
-#[cfg(annulet_sim)]
-pub fn boot_nanos() -> u64 {
-    sim::uptime().as_nanos() as u64
+    #[cfg(annulet_sim)]
+    return sim::uptime().as_nanos() as u64;
+    #[cfg(not(annulet_sim))]
+    nanos(crate::os::BOOT_CLOCK)
 }
 
 /// Returns nanoseconds since an unspecified time, never 0, to measure durations (CLOCK_MONOTONIC).
-#[cfg(not(annulet_sim))]
+#[cfg(feature = "server")]
 pub fn monotonic_nanos() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    (time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64).max(1)
+    #[cfg(annulet_sim)]
+    return boot_nanos().max(1);
+    #[cfg(not(annulet_sim))]
+    nanos(rustix::time::ClockId::Monotonic).max(1)
 }
 
-/// Returns the nanoseconds of virtual time, never 0.
-#[cfg(annulet_sim)]
-pub fn monotonic_nanos() -> u64 {
-    (sim::uptime().as_nanos() as u64).max(1)
-}
-
-/// Returns the CPU time of this thread in microseconds. Waiting does not count.
-#[cfg(not(annulet_sim))]
+/// Returns the CPU time of this thread in microseconds. Waiting does not count. In the simulation it is 0.
+#[cfg(feature = "server")]
 pub fn thread_cpu_micros() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+    #[cfg(annulet_sim)]
+    return 0;
+    #[cfg(not(annulet_sim))]
+    return nanos(rustix::time::ClockId::ThreadCPUTime) / 1000;
 }
 
-/// Returns 0: CPU time is not simulated.
-#[cfg(annulet_sim)]
-pub fn thread_cpu_micros() -> u64 {
-    0
-}
-
-/// Returns the wall time of the simulated host in microseconds since 1970.
-#[cfg(annulet_sim)]
-pub fn unix_micros() -> u64 {
-    sim::unix_micros()
-}
-
-/// Returns the milliseconds since the simulated host booted; a crash of its software does not reset them.
-#[cfg(annulet_sim)]
-pub fn boot_millis() -> u64 {
-    sim::uptime().as_millis() as u64
+#[cfg(all(feature = "server", not(annulet_sim)))]
+#[inline]
+fn nanos(clock: rustix::time::ClockId) -> u64 {
+    let time = rustix::time::clock_gettime(clock);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 #[cfg(test)]

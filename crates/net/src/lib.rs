@@ -2,17 +2,28 @@
 //!
 //! Other crates get time, randomness and connections from here, so that the simulator can replace them. The one exception is
 //! the NameNode's client of etcd, which the simulator replaces as a whole.
+//!
+//! Without the feature `server`, the crate has only what the client library needs, and also compiles for Windows.
+
+// The TLS state has fields that only a server reads.
+#![cfg_attr(not(feature = "server"), allow(dead_code))]
 
 pub mod backoff;
 pub mod clock;
 pub mod frames;
+#[cfg(feature = "server")]
 pub mod fs;
+#[cfg(feature = "server")]
 pub mod http;
 pub mod leader;
+#[cfg(feature = "server")]
 pub mod limiter;
+#[cfg(feature = "server")]
 pub mod log;
+#[cfg(feature = "server")]
 #[cfg_attr(annulet_sim, allow(dead_code))]
 mod os;
+#[cfg(feature = "server")]
 pub mod process;
 pub mod random;
 mod reload;
@@ -21,12 +32,16 @@ pub mod settings;
 #[cfg(annulet_sim)]
 pub mod sim;
 mod stream;
+#[cfg(feature = "server")]
 pub mod task;
 pub mod tcp;
 pub mod tls;
+pub mod url;
 
 pub use backoff::Backoff;
 pub use frames::{FrameError, FrameReader, FrameWriter};
+#[cfg(feature = "server")]
 pub use limiter::{ConnectionLimiter, Permit};
+#[cfg(feature = "server")]
 pub use log::{LogRateLimiter, sanitize};
 pub use stream::{DetachedStream, Stream};

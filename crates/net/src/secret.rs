@@ -16,7 +16,6 @@
 use std::fmt;
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -252,7 +251,10 @@ fn warn_if_others_can_read(path: &Path) {
 /// Returns the mode of a file that every user can read; `None` for any other file.
 fn mode_for_others(path: &Path) -> Option<u32> {
     let metadata = std::fs::metadata(path).ok()?;
-    let mode = metadata.permissions().mode() & 0o7777;
+    #[cfg(unix)]
+    let mode = std::os::unix::fs::MetadataExt::mode(&metadata) & 0o7777;
+    #[cfg(not(unix))]
+    let mode = 0;
     (metadata.is_file() && mode & 0o004 != 0).then_some(mode)
 }
 

@@ -14,9 +14,11 @@ use self::real as system;
 use self::sim as system;
 
 pub(crate) use self::system::try_write;
+pub use self::system::{DetachedTcpStream, TcpStream, tune};
+#[cfg(feature = "server")]
 pub use self::system::{
-    DetachedTcpStream, ReservedPort, TcpListener, TcpStream, all_sent, descriptor, is_loopback,
-    is_read_closed, limit_unsent, reserve, tune,
+    ReservedPort, TcpListener, all_sent, descriptor, is_loopback, is_read_closed, limit_unsent,
+    reserve,
 };
 
 use std::io;
@@ -43,6 +45,7 @@ pub fn routable_host(address: io::Result<std::net::SocketAddr>) -> Option<String
 ///
 /// # Errors
 /// Names the address and the possible reason when the port cannot be opened.
+#[cfg(feature = "server")]
 pub fn listen(address: &str) -> io::Result<TcpListener> {
     reserve(address)?.listen()
 }

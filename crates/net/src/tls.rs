@@ -3,6 +3,7 @@
 //! A process loads one [`TlsContext`]. It turns a TCP connection into a [`Stream`] with [`TlsContext::connect`], or with the
 //! [`TlsAcceptor`] of a port. The default context has no TLS and passes connections through, so callers have one code path.
 
+#[cfg(feature = "server")]
 mod acceptor;
 mod certificates;
 mod error;
@@ -21,7 +22,8 @@ use std::{fmt, io};
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 
-pub use self::acceptor::{RESP_REFUSAL, TlsAcceptor};
+#[cfg(feature = "server")]
+pub use self::acceptor::TlsAcceptor;
 pub use self::certificates::{PemFile, crypto_provider};
 use self::certificates::{PemFiles, RustlsConfigs};
 pub use self::error::TlsConfigError;
@@ -30,6 +32,9 @@ pub(crate) use self::session::TlsSession;
 use crate::settings::{SettingValue, ValueError};
 use crate::tcp::{self, TcpStream};
 use crate::{Stream, clock, reload};
+
+/// The reply to a RESP client without TLS.
+pub const RESP_REFUSAL: &str = "-ERR this port requires TLS\r\n";
 
 /// The TLS settings of a client or a server. All files are in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
 use annulet_net::Stream;
-use annulet_net::leader::is_host_and_port;
 use annulet_net::tls::{TlsContext, TlsOptions};
-use percent_encoding::percent_decode_str;
+use annulet_net::url::RedisUrl;
 
 use super::target::CONNECT_TIMEOUT;
 use super::{info_field, info_fields};
@@ -55,40 +54,22 @@ impl Source {
     ) -> CliResult<Self> {
         // The URL is not repeated, since it may hold a password.
         let wrong = |reason: &str| CliError::Usage(format!("wrong URL: {reason}"));
-        let (rest, tls) = match url.split_once("://") {
-            Some(("redis" | "valkey", rest)) if tls == TlsOptions::default() => {
-                (rest, TlsContext::default())
-            }
-            Some(("redis" | "valkey", _)) => {
-                return Err(wrong(&format!("the --{role}-tls options need rediss://")));
-            }
-            Some(("rediss" | "valkeys", rest)) => {
-                (rest, TlsContext::client(tls).map_err(|it| CliError::Usage(it.to_string()))?)
-            }
-            _ => return Err(wrong("expected redis://HOST:PORT")),
+        let RedisUrl { has_tls, user, password: own_password, address, database } =
+            RedisUrl::parse(url).map_err(wrong)?;
+        let tls = match has_tls {
+            true => TlsContext::client(tls).map_err(|it| CliError::Usage(it.to_string()))?,
+            false if tls == TlsOptions::default() => TlsContext::default(),
+            false => return Err(wrong(&format!("the --{role}-tls options need rediss://"))),
         };
-        let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let host = host.strip_suffix('/').unwrap_or(host);
         // The URL of an application often ends with /0. Taking that for --db 0 would leave the other databases behind unnoticed.
-        if let Some(db) = host.split_once('/').and_then(|(_, path)| path.parse::<u8>().ok()) {
+        if let Some(db) = database {
             return Err(wrong(&format!(
                 "remove /{db} to copy all databases, and add --db {db} to copy only that one"
             )));
         }
-        let has_port = host.contains(':') && !host.ends_with(']');
-        let address = if has_port { host.to_owned() } else { format!("{host}:6379") };
-        if host.contains('?') || !is_host_and_port(&address) {
-            return Err(wrong("it must end with HOST:PORT"));
-        }
         // As in redis-cli, a single word is the password, unless another one is given.
-        let (user, password) = match (login.split_once(':'), password) {
-            (Some((user, password)), _) => (user, percent_decode_str(password).collect()),
-            (None, Some(password)) => (login, password.as_bytes().to_vec()),
-            (None, None) => ("", percent_decode_str(login).collect()),
-        };
-        let credentials = [percent_decode_str(user).collect(), password];
-        let credentials =
-            credentials.into_iter().filter(|word: &Vec<u8>| !word.is_empty()).collect();
+        let password = own_password.or(password.map(Vec::from)).unwrap_or_default();
+        let credentials = [user, password].into_iter().filter(|word| !word.is_empty()).collect();
         Ok(Self { address, credentials, slots: None, tls, role })
     }
 

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::connection_error;
-use super::{ClientAuth, TlsContext, TlsSession};
+use super::{ClientAuth, RESP_REFUSAL, TlsContext, TlsSession};
 use crate::tcp::TcpStream;
 use crate::{LogRateLimiter, Stream, limiter};
 
@@ -24,8 +24,6 @@ const HANDSHAKE_THREADS_MAX: usize = 2;
 /// How long a refused client may take to read the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reply to a RESP client without TLS.
-pub const RESP_REFUSAL: &str = "-ERR this port requires TLS\r\n";
 const HTTP_REFUSAL: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 25\r\n\r\nthis port requires HTTPS\n";
 
 static REFUSED: LogRateLimiter = LogRateLimiter::new();

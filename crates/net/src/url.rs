@@ -1,0 +1,58 @@
+//! URLs of the form `redis://USER:PASSWORD@HOST:PORT/DATABASE`.
+
+use percent_encoding::percent_decode_str;
+
+use crate::leader::is_host_and_port;
+
+/// The port of a URL that names none.
+const DEFAULT_PORT: u16 = 6379;
+
+/// The parts of a Redis URL. It has no `Debug`, so that no log shows the password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RedisUrl {
+    /// Whether the scheme is `rediss`.
+    pub has_tls: bool,
+    /// The decoded user name, which is empty if the URL has none.
+    pub user: Vec<u8>,
+    /// The decoded password, if a colon follows the user name.
+    pub password: Option<Vec<u8>>,
+    /// The server, as `host:port`.
+    pub address: String,
+    /// The number of the database.
+    pub database: Option<u8>,
+}
+
+impl RedisUrl {
+    /// Parses a URL whose scheme is `redis`, `rediss`, `valkey` or `valkeys`. Only the host is required.
+    ///
+    /// # Errors
+    /// Says what is wrong. The text does not repeat the URL, which may hold a password.
+    pub fn parse(url: &str) -> Result<Self, &'static str> {
+        let (has_tls, rest) = match url.split_once("://") {
+            Some(("redis" | "valkey", rest)) => (false, rest),
+            Some(("rediss" | "valkeys", rest)) => (true, rest),
+            _ => return Err("expected redis://HOST:PORT"),
+        };
+        // The last @ ends the login, so that a password needs no escapes except for %.
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        if rest.contains(['?', '#']) {
+            return Err("options after ? or # are not supported; remove them");
+        }
+        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let has_port = host.contains(':') && !host.ends_with(']');
+        let address = if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") };
+        if address.contains([',', ' ']) || !is_host_and_port(&address) {
+            return Err("expected one HOST:PORT after the scheme and the login");
+        }
+        let database = match path.trim_end_matches('/') {
+            "" => None,
+            path => Some(path.parse().map_err(|_| "the path must be the number of a database")?),
+        };
+        let decode = |text| percent_decode_str(text).collect();
+        let (user, password) = match login.split_once(':') {
+            Some((user, password)) => (decode(user), Some(decode(password))),
+            None => (decode(login), None),
+        };
+        Ok(Self { has_tls, user, password, address, database })
+    }
+}
