@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 
 from . import Failed, wait_until
@@ -140,6 +141,25 @@ def run(argv, cores=None, timeout_s=600, cwd=None):
     if result.returncode != 0:
         raise Failed(f"{' '.join(argv)} exited with {result.returncode}: {(result.stdout + result.stderr)[-SHOWN_BYTES_MAX:]}")
     return result.stdout
+
+
+def stutter(send_signal, interval_s):
+    """Stops and continues a program in turn, for `interval_s` each. Returns the function that ends that."""
+    ended = threading.Event()
+
+    def alternate():
+        while not ended.wait(interval_s):
+            send_signal(signal.SIGSTOP)
+            ended.wait(interval_s)
+            send_signal(signal.SIGCONT)
+
+    def end():
+        ended.set()
+        thread.join()
+
+    thread = threading.Thread(target=alternate, daemon=True)
+    thread.start()
+    return end
 
 
 def free_port(offsets=(0,)):

@@ -9,12 +9,10 @@ import pathlib
 import re
 import secrets
 import shutil
-import signal
 import ssl
-import threading
 
 from .. import Failed, programs, require
-from ..processes import run
+from ..processes import run, stutter
 from ..resp import Connection, slot_of
 from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, create_certificates
 from .clock import OFFSET_MAX_S, Clock, compile_library
@@ -119,21 +117,7 @@ class Service:
 
     def stutter(self, interval_s):
         """Stops and continues the program in turn, for `interval_s` each. Returns the function that ends that."""
-        ended = threading.Event()
-
-        def alternate():
-            while not ended.wait(interval_s):
-                self.signal(signal.SIGSTOP)
-                ended.wait(interval_s)
-                self.signal(signal.SIGCONT)
-
-        def end():
-            ended.set()
-            thread.join()
-
-        thread = threading.Thread(target=alternate, daemon=True)
-        thread.start()
-        return end
+        return stutter(self.signal, interval_s)
 
     def stop_worker(self):
         """Stops one worker thread of a DataNode. Returns the function that ends that, which the same thread has to call."""
