@@ -10,7 +10,7 @@ import time
 from .. import Failed, fill, wait_until
 from ..resp import SLOTS, Connection
 from ..servers import Cluster
-from . import attackers, checked_load
+from . import attackers, load
 from .shared_state import PASSWORD, SECRET, SharedState, authenticate
 
 NODES = 3
@@ -59,7 +59,7 @@ class Runner:
         seed, seconds = self.options.seed, self.options.seconds
         print(f"hostile: seed {seed}, {seconds:.0f} s, {NODES} nodes", flush=True)
         self.began = time.monotonic()
-        load, read_back = checked_load.start(self.shared, seed)
+        loading, read_back = load.start(self.shared, seed)
         attacking = attackers.start(self.shared, seed, self.options.attackers, self.options.only)
         try:
             if self.options.no_kill:
@@ -68,9 +68,9 @@ class Runner:
                 self.kill_one()
                 self.watch(seconds / 2)
             self.shared.stop.set()
-            self.end(load, read_back, attacking)
+            self.end(loading, read_back, attacking)
         finally:
-            for process in (load, *attacking):
+            for process in (loading, *attacking):
                 process.kill()
         return self.summary()
 
@@ -203,7 +203,7 @@ class Runner:
             if found:
                 self.longest_lock_us = max(int(found[1]), self.longest_lock_us or 0)
 
-    def end(self, load, read_back, attacking):
+    def end(self, loading, read_back, attacking):
         """Lets all requests end, reads all keys once more, and stops all nodes at once."""
         for process in attacking:
             process.join(STOPPED_SECONDS_MAX)
@@ -214,7 +214,7 @@ class Runner:
         self.look()
         read_back.set()
         wait_until(lambda: self.take_reports() or self.load_summary, SETTLED_SECONDS_MAX)
-        load.join(1)
+        loading.join(1)
         self.read_longest_lock()
         began = time.monotonic()
         for process in self.pids.values():
@@ -252,12 +252,12 @@ class Runner:
 
     def summary(self):
         """Prints what happened; the exit code."""
-        requests, longest, vanished = self.load_summary or (0, 0, 0)
+        writes, longest, vanished = self.load_summary or (0, 0, 0)
         if not self.load_summary:
             self.fault("the checked load did not end", f"within {SETTLED_SECONDS_MAX} s")
         print(f"hostile: {sum(self.attacks.values())} hostile turns: "
               + ", ".join(f"{name} {count}" for name, count in self.attacks.items()))
-        print(f"hostile: {requests} checked requests, the longest waited {longest * 1000:.0f} ms; "
+        print(f"hostile: {writes} checked writes, the longest wait was {longest * 1000:.0f} ms; "
               f"{self.killed}, with {vanished} checked keys")
         print("hostile: peak memory: " + ", ".join(f"{name} {peak} MiB" for name, peak in self.peaks.items()))
         lock = "not reported by this binary" if self.longest_lock_us is None else f"{self.longest_lock_us} us"
