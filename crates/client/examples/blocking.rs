@@ -1,16 +1,14 @@
 //! Waits for a job, while the same client pushes it.
-//!
-//! `cargo run --release --package annulet-client --example blocking -- 127.0.0.1:7000`
 
 use annulet_client::{Client, Error};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    run(std::env::args().nth(1).as_deref().unwrap_or("127.0.0.1:7000")).await
+    run(std::env::args().nth(1).as_deref().unwrap_or("redis://127.0.0.1:7001")).await
 }
 
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
-    let client = Client::connect([address]).await?;
+    let client = Client::connect(address).await?;
 
     // BLMOVE keeps the job in a second list, where it survives a cancelled call or a lost reply.
     let take = client.cmd(["BLMOVE", "{mail}waiting", "{mail}active", "LEFT", "RIGHT", "30"]);

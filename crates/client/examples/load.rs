@@ -104,7 +104,7 @@ async fn follow(client: Client) {
     let mut before = client.stats().moved;
     let mut flips = 0_u64;
     let mut slots = 0;
-    while let Some(change) = watch.next().await {
+    while let Some(change) = watch.recv().await {
         if change.moved.is_empty() {
             for member in change.joined.iter().chain(&change.altered) {
                 println!(

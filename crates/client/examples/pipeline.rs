@@ -1,6 +1,4 @@
 //! A pipeline: replies in order, and how much faster it is than single commands.
-//!
-//! `cargo run --release --package annulet-client --example pipeline -- 127.0.0.1:7000`
 
 use std::time::Instant;
 
@@ -10,8 +8,8 @@ const COMMANDS: usize = 1000;
 
 #[tokio::main]
 async fn main() -> Result<(), annulet_client::Error> {
-    let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7000".to_owned());
-    let client = Client::connect([address]).await?;
+    let address = std::env::args().nth(1).unwrap_or_else(|| "redis://127.0.0.1:7001".to_owned());
+    let client = Client::connect(address).await?;
 
     let start = Instant::now();
     for number in 0..COMMANDS {

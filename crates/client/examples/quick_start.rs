@@ -1,37 +1,34 @@
-//! The first steps: connect, set, get, count, expire, and list the owners of slots.
-//!
-//! `cargo run --release --package annulet-client --example quick_start -- 127.0.0.1:7000`
+//! The first example of the README: typed commands, a pipeline and a script.
 
-use std::time::Duration;
-
-use annulet_client::{Client, SetOptions};
+use annulet_client::Client;
+use annulet_client::redis::{self, AsyncTypedCommands, RedisResult, Script};
 
 #[tokio::main]
-async fn main() -> Result<(), annulet_client::Error> {
-    let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7000".to_owned());
-    let client = Client::connect([address]).await?;
+async fn main() -> RedisResult<()> {
+    run(std::env::args().nth(1).as_deref().unwrap_or("redis://127.0.0.1:7001")).await
+}
 
-    client.set("greeting", "hello").await?;
-    println!("greeting: {:?}", client.get("greeting").await?);
+pub(crate) async fn run(address: &str) -> RedisResult<()> {
+    let client = Client::connect(address).await?;
+    let mut redis = client.redis();
 
-    let first = SetOptions::new().if_absent().expire_in(Duration::from_secs(30));
-    println!("the lock is ours: {}", client.set_with("lock", "me", first).await?);
-    println!("and for how long: {:?}", client.ttl("lock").await?);
+    // Every type has typed commands.
+    redis.set_ex("greeting", "hello", 60).await?;
+    redis.hset_multiple("stock", &[("tea", 5), ("rice", 8)]).await?;
+    redis.rpush("jobs", "invoice").await?;
+    redis.sadd("tags", "new").await?;
+    redis.zadd("scores", "ali", 42).await?;
+    redis.xadd("events", "*", &[("sold", "tea")]).await?;
+    assert_eq!(redis.zscore("scores", "ali").await?, Some(42.0));
 
-    client.del(["visits"]).await?;
-    client.incr("visits").await?;
-    println!("visits: {}", client.incr_by("visits", 41).await?);
+    // A pipeline sends each command to the node that holds its key.
+    let (greeting, rice): (String, i64) =
+        redis::pipe().get("greeting").hget("stock", "rice").query_async(&mut redis).await?;
+    assert_eq!((greeting.as_str(), rice), ("hello", 8));
 
-    client.mset([("a", "1"), ("b", "2"), ("c", "3")]).await?;
-    println!("three keys of three slots: {:?}", client.mget(["a", "b", "c"]).await?);
-
-    println!("a raw command: {:?}", client.cmd(["APPEND", "greeting", ", world"]).await?);
-
-    let topology = client.topology();
-    for member in topology.members() {
-        let slots = topology.slots_of(&member.id);
-        println!("{} is {:?} and owns {} slots", member.id, member.state, slots.len());
-    }
-    println!("deleted: {}", client.del(["greeting", "lock", "visits", "a", "b", "c"]).await?);
+    // A script runs on the node that holds its keys.
+    let sell = Script::new("return redis.call('HINCRBY', KEYS[1], ARGV[1], -1)");
+    let left: i64 = sell.key("stock").arg("tea").invoke_async(&mut redis).await?;
+    assert_eq!(left, 4);
     Ok(())
 }

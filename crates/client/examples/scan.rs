@@ -1,17 +1,15 @@
 //! Deletes the keys of all nodes that match a pattern.
-//!
-//! `cargo run --release --package annulet-client --example scan -- 127.0.0.1:7000`
 
 use annulet_client::{Client, Error};
 use futures_util::TryStreamExt;
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    run(std::env::args().nth(1).as_deref().unwrap_or("127.0.0.1:7000")).await
+    run(std::env::args().nth(1).as_deref().unwrap_or("redis://127.0.0.1:7001")).await
 }
 
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
-    let client = Client::connect([address]).await?;
+    let client = Client::connect(address).await?;
     client.mset((0..100).map(|number| (format!("scan-example:{number}"), "draft"))).await?;
 
     let mut deleted = 0;

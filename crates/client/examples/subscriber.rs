@@ -1,21 +1,21 @@
 //! Subscribes to a pattern, and receives a message.
-//!
-//! `cargo run --release --package annulet-client --example subscriber -- 127.0.0.1:7000`
 
 use annulet_client::{Client, Error, SubscriberEvent, Subscription};
+use futures_util::StreamExt;
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    run(std::env::args().nth(1).as_deref().unwrap_or("127.0.0.1:7000")).await
+    run(std::env::args().nth(1).as_deref().unwrap_or("redis://127.0.0.1:7001")).await
 }
 
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
-    let client = Client::connect([address]).await?;
+    let client = Client::connect(address).await?;
     let mut subscriber = client.subscriber();
     subscriber.subscribe(Subscription::Pattern("price:*".into())).await?;
 
     client.cmd(["PUBLISH", "price:tea", "4.20"]).await?;
-    match subscriber.next().await? {
+    let Some(event) = subscriber.next().await else { return Ok(()) };
+    match event? {
         SubscriberEvent::Message(message) => {
             println!("{:?} is {:?}", message.channel, message.payload)
         }

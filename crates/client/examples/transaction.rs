@@ -1,16 +1,14 @@
 //! Runs a transaction, and one that depends on a watched key.
-//!
-//! `cargo run --release --package annulet-client --example transaction -- 127.0.0.1:7000`
 
 use annulet_client::{Client, Error};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    run(std::env::args().nth(1).as_deref().unwrap_or("127.0.0.1:7000")).await
+    run(std::env::args().nth(1).as_deref().unwrap_or("redis://127.0.0.1:7001")).await
 }
 
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
-    let client = Client::connect([address]).await?;
+    let client = Client::connect(address).await?;
 
     // The hash tag puts both keys into one slot.
     let title = "{page:7}title";

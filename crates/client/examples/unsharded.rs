@@ -1,16 +1,14 @@
 //! Uses keys without a hash tag together, in an unsharded database.
-//!
-//! `cargo run --release --package annulet-client --example unsharded -- 127.0.0.1:7000`
 
 use annulet_client::{Error, Options};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    run(std::env::args().nth(1).as_deref().unwrap_or("127.0.0.1:7000")).await
+    run(std::env::args().nth(1).as_deref().unwrap_or("redis://127.0.0.1:7001")).await
 }
 
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
-    let client = Options::new().database(3).connect([address]).await?;
+    let client = Options::new().database(3).connect(address).await?;
 
     client.pipeline().set("draft", "hello").incr("edits").exec().await?;
     client.cmd(["RENAME", "draft", "published"]).await?;

@@ -1,13 +1,12 @@
 //! Prints every change of the topology as it happens.
-//!
-//! `cargo run --release --package annulet-client --example watch -- 127.0.0.1:7000`
 
 use annulet_client::Client;
+use futures_util::StreamExt;
 
 #[tokio::main]
 async fn main() -> Result<(), annulet_client::Error> {
-    let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7000".to_owned());
-    let client = Client::connect([address]).await?;
+    let address = std::env::args().nth(1).unwrap_or_else(|| "redis://127.0.0.1:7001".to_owned());
+    let client = Client::connect(address).await?;
     let mut watch = client.watch();
     for member in watch.topology().members() {
         println!("version {}: {} is a member", watch.topology().version(), member.id);

@@ -12,10 +12,12 @@ use annulet_catalogue::MergePolicy;
 use annulet_ring::{DATABASES, Slot};
 use tokio::sync::watch;
 
+use crate::addresses::{Addresses, apply_urls};
 use crate::command::{CommandRequests, EncodedCommand, SlotRequest};
 use crate::options::Options;
 use crate::reply_channel::{self, CancelOutcome, ReplyFuture};
 use crate::router::{Request, Target};
+use crate::span::traced;
 use crate::state::ClientState;
 use crate::{Command, Error, Pipeline, ServerError, Stats, Topology, Value, Watch, discovery};
 
@@ -38,27 +40,31 @@ pub struct Client {
 }
 
 impl Client {
-    /// Finds the cluster by the addresses ("host:port") of NameNodes, DataNodes, or both; one that answers is enough. A
-    /// DataNode is asked for its NameNode, which then reports every change. Must be called inside a tokio runtime.
+    /// Finds the cluster through one address or a list of addresses; one that answers is enough. Must be called inside a tokio
+    /// runtime.
+    ///
+    /// An address is that of any DataNode or NameNode. It has the form `redis://USER:PASSWORD@HOST:PORT/DATABASE`, in which only
+    /// the host is required, or the form `HOST:PORT`. With `rediss://`, all connections use TLS and trust the system's
+    /// certificates. [`Options`] has the other settings.
     ///
     /// # Errors
-    /// [`Error::NoCluster`] when no address belongs to a cluster, or when an address is not "host:port".
+    /// [`Error::NoCluster`] when no address belongs to a cluster, when an address is malformed, or when two URLs differ in more
+    /// than their host and port. [`Error::Refused`] when the database does not exist.
     ///
     /// # Examples
     /// ```no_run
+    /// # use annulet_client::Client;
     /// # async fn example() -> Result<(), annulet_client::Error> {
-    /// let client = annulet_client::Client::connect(["127.0.0.1:7000"]).await?;
-    /// client.set("greeting", "hello").await?;
-    /// assert_eq!(client.get("greeting").await?.as_deref(), Some(&b"hello"[..]));
+    /// let cache = Client::connect("redis://127.0.0.1:7001").await?;
+    /// let queues = Client::connect(["rediss://:secret@a:7001/1", "rediss://:secret@b:7001/1"]).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn connect<A: AsRef<str>>(
-        addresses: impl IntoIterator<Item = A>,
-    ) -> Result<Self, Error> {
+    pub async fn connect(addresses: impl Addresses) -> Result<Self, Error> {
         Options::default().connect(addresses).await
     }
 
-    pub(crate) async fn open(addresses: Vec<String>, options: Options) -> Result<Self, Error> {
+    pub(crate) async fn open(mut addresses: Vec<String>, options: Options) -> Result<Self, Error> {
+        let options = apply_urls(&mut addresses, options)?;
         if options.database >= DATABASES {
             let reason = "the databases have the numbers 0 to 15";
             return Err(Error::Refused { command: "SELECT".to_owned(), reason });
@@ -114,6 +120,10 @@ impl Client {
     #[doc = include_str!("../examples/blocking.rs")]
     /// ```
     pub async fn run(&self, command: Command) -> Result<Value, Error> {
+        traced(self.command_span(&command), self.run_untraced(command)).await
+    }
+
+    async fn run_untraced(&self, command: Command) -> Result<Value, Error> {
         let database = self.shared.database_slot();
         match self.requests(command, database)? {
             CommandRequests::One(target, encoded) => self.request(target, encoded, database).await,
@@ -152,7 +162,7 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: annulet_client::Client) {
     /// let mut watch = client.watch();
-    /// while let Some(change) = watch.next().await {
+    /// while let Some(change) = watch.recv().await {
     ///     for moved in &change.moved {
     ///         println!("version {}: {:?} -> {:?}", change.to_version, moved.slots, moved.to);
     ///     }

@@ -28,7 +28,7 @@ const PENDING_PUSHES_MAX: usize = 1024;
 /// The default timeout of a call.
 const CALL_TIMEOUT_MS: u64 = 10_000;
 /// The reason for refusing an address. No error repeats that address, because it may be a URL with a password.
-pub(crate) const NOT_AN_ADDRESS: &str = "expected host:port, without a scheme, user or password";
+const NOT_AN_ADDRESS: &str = "expected host:port, without a scheme, user or password";
 
 /// A connection to any server that speaks RESP: a DataNode, the NameNode, Redis itself.
 ///

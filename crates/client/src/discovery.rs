@@ -9,7 +9,6 @@ use std::sync::Arc;
 use annulet_net::leader;
 use futures_util::future::join_all;
 
-use crate::connection::NOT_AN_ADDRESS;
 use crate::options::Options;
 use crate::router::Router;
 use crate::state::ClientState;
@@ -61,15 +60,11 @@ pub(crate) struct SeedAddresses {
 /// Asks each address until one belongs to a cluster; the others are kept for later.
 ///
 /// # Errors
-/// [`Error::NoCluster`] with the reason for each address, or with the position of the first malformed address.
+/// [`Error::NoCluster`] with the reason for each address.
 pub(crate) async fn find(
     shared: &Arc<ClientState>,
     addresses: Vec<String>,
 ) -> Result<SeedAddresses, Error> {
-    if let Some(index) = addresses.iter().position(|it| leader::parse_addresses(it).is_err()) {
-        let tried = vec![(format!("address {}", index + 1), NOT_AN_ADDRESS.to_owned())];
-        return Err(Error::NoCluster { tried });
-    }
     let mut tried = Vec::new();
     let mut sources = SeedAddresses::default();
     let mut untried = VecDeque::from(addresses);

@@ -76,6 +76,16 @@ pub enum Error {
         /// Each address with the problem there.
         tried: Vec<(String, String)>,
     },
+    /// A value cannot be written as JSON. Nothing was sent.
+    Encode {
+        /// The error of `serde_json`.
+        reason: String,
+    },
+    /// A value is not the JSON of the expected type. The command that returned it has run.
+    Decode {
+        /// The error of `serde_json`.
+        reason: String,
+    },
     /// The client is shut down.
     Closed,
 }
@@ -90,8 +100,12 @@ impl Error {
             | Self::Partial { .. }
             | Self::BadReply { .. }
             | Self::UnexpectedReply { .. }
+            | Self::Decode { .. }
             | Self::Closed => true,
-            Self::CrossSlot { .. } | Self::Refused { .. } | Self::NoCluster { .. } => false,
+            Self::CrossSlot { .. }
+            | Self::Refused { .. }
+            | Self::NoCluster { .. }
+            | Self::Encode { .. } => false,
         }
     }
 
@@ -135,8 +149,10 @@ impl fmt::Display for Error {
                 for (index, (address, reason)) in tried.iter().enumerate() {
                     write!(f, "{} {address}: {reason}", if index == 0 { "" } else { ";" })?;
                 }
-                f.write_str("; name the NameNode or a DataNode as host:port")
+                f.write_str("; name a DataNode or the NameNode, as in redis://HOST:PORT")
             }
+            Self::Encode { reason } => write!(f, "cannot write the value as JSON: {reason}"),
+            Self::Decode { reason } => write!(f, "the value is not the expected JSON: {reason}"),
             Self::Closed => f.write_str("the client is shut down"),
         }
     }

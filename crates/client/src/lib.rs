@@ -1,12 +1,14 @@
-//! The public client library.
-#![doc = include_str!("../README.md")]
+//! The client library of annulet.
+#![cfg_attr(feature = "redis", doc = include_str!("../README.md"))]
 
+mod addresses;
 mod blocking;
 mod client;
 mod command;
 mod connection;
 mod discovery;
 mod error;
+mod json;
 mod node;
 mod options;
 mod pipeline;
@@ -17,6 +19,7 @@ mod reply;
 mod reply_channel;
 mod retry;
 mod router;
+mod span;
 mod state;
 mod stats;
 mod subscriber;
@@ -25,6 +28,7 @@ mod transaction;
 mod value;
 mod watch;
 
+pub use addresses::Addresses;
 pub use annulet_net::secret::{Secret, SecretError};
 pub use annulet_net::tls::{TlsConfigError, TlsContext, TlsOptions};
 pub use annulet_ring::{Slot, SlotRange, SlotSet};
@@ -32,8 +36,11 @@ pub use client::{Client, SetOptions, Ttl};
 pub use command::Command;
 pub use connection::Connection;
 pub use error::{CallError, Error, ReplyError, ServerError};
+pub use json::Json;
 pub use options::Options;
 pub use pipeline::Pipeline;
+#[cfg(feature = "redis")]
+pub use redis;
 #[cfg(feature = "redis")]
 pub use redis_rs::RedisConnection;
 pub use stats::Stats;
@@ -42,3 +49,8 @@ pub use topology::{Change, Member, MemberState, MigratedSlots, Topology};
 pub use transaction::WatchedKeys;
 pub use value::{Message, Value};
 pub use watch::Watch;
+
+/// Compiles the example in the README of the repository.
+#[cfg(all(doctest, feature = "redis"))]
+#[doc = include_str!("../../../README.md")]
+struct RepositoryReadme;

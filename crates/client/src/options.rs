@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulet_net::secret::{Secret, SecretError};
 use annulet_net::tls::TlsContext;
 
-use crate::{Client, Error};
+use crate::{Addresses, Client, Error};
 
 /// Options of a [`Client`], each with a sensible default.
 ///
@@ -17,7 +17,7 @@ use crate::{Client, Error};
 ///
 /// let client = Options::new()
 ///     .timeout(Duration::from_millis(500))
-///     .connect(["10.0.0.1:7000", "10.0.0.2:7001"])
+///     .connect(["redis://10.0.0.1:7001", "redis://10.0.0.2:7001"])
 ///     .await?;
 /// # Ok(()) }
 /// ```
@@ -171,7 +171,7 @@ impl Options {
     /// use annulet_client::{Options, TlsContext, TlsOptions};
     ///
     /// let tls = TlsOptions { ca_cert_file: Some("ca.crt".into()), ..TlsOptions::default() };
-    /// let client = Options::new().tls(TlsContext::client(tls)?).connect(["10.0.0.2:7001"]).await?;
+    /// let client = Options::new().tls(TlsContext::client(tls)?).connect("rediss://10.0.0.2:7001").await?;
     /// # Ok(()) }
     /// ```
     #[must_use]
@@ -188,17 +188,14 @@ impl Options {
         self
     }
 
-    /// Finds the cluster and connects to it; see [`Client::connect`].
+    /// Finds the cluster and connects to it, as [`Client::connect`] does.
+    ///
+    /// A user, password or database in a URL replaces the one in these options. [TLS](Self::tls) stays on even with `redis://`.
     ///
     /// # Errors
-    /// [`Error::NoCluster`] when no address belongs to a cluster; [`Error::Refused`] when the
-    /// [database](Self::database) does not exist.
-    pub async fn connect<A: AsRef<str>>(
-        self,
-        addresses: impl IntoIterator<Item = A>,
-    ) -> Result<Client, Error> {
-        let addresses = addresses.into_iter().map(|address| address.as_ref().to_owned()).collect();
-        Client::open(addresses, self).await
+    /// Those of [`Client::connect`].
+    pub async fn connect(self, addresses: impl Addresses) -> Result<Client, Error> {
+        Client::open(addresses.to_list(), self).await
     }
 }
 

@@ -1,7 +1,10 @@
 //! Commands that are sent together.
 
+use tracing::Instrument;
+
 use crate::command::{CommandRequests, EncodedCommand};
 use crate::router::Target;
+use crate::span::{record_error, traced};
 use crate::{Client, Command, Error, SetOptions, Slot, Value};
 
 /// A list of commands that are sent without waiting for each other's replies; made by [`Client::pipeline`].
@@ -86,6 +89,15 @@ impl Pipeline {
     ///
     /// A blocking command is refused. If a command such as MULTI or SELECT would change the meaning of the others, all are.
     pub async fn run(self) -> Vec<Result<Value, Error>> {
+        let span = self.client.batch_span("PIPELINE", &self.commands);
+        let results = self.run_untraced().instrument(span.clone()).await;
+        if let Some(error) = results.iter().find_map(|result| result.as_ref().err()) {
+            record_error(&span, error);
+        }
+        results
+    }
+
+    async fn run_untraced(self) -> Vec<Result<Value, Error>> {
         let Self { client, commands } = self;
         if let Some(error) = commands.iter().find_map(|command| command.shareable_route().err()) {
             return vec![Err(error); commands.len()];
@@ -117,7 +129,8 @@ impl Pipeline {
     /// [`Error::CrossSlot`] unless all keys are in one slot or in an unsharded database; see [`Error`] for the others. After
     /// an error nothing has run, or, if [`Error::may_have_run`], possibly the whole transaction.
     pub async fn exec(self) -> Result<Vec<Result<Value, Error>>, Error> {
-        self.client.run_transaction(self.commands).await
+        let span = self.client.batch_span("MULTI", &self.commands);
+        traced(span, self.client.run_transaction(self.commands)).await
     }
 }
 

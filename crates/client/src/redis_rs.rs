@@ -1,9 +1,10 @@
 //! The connection trait of redis-rs, which brings its typed commands, pipelines and scripts.
 
 use redis::aio::ConnectionLike;
-use redis::{Arg, Cmd, RedisError, RedisFuture, RedisResult};
+use redis::{Arg, Cmd, FromRedisValue, ParsingError, RedisError, RedisFuture, RedisResult};
+use serde::de::DeserializeOwned;
 
-use crate::{Client, Command, Error, Pipeline, Value, WatchedKeys};
+use crate::{Client, Command, Error, Json, Pipeline, Value, WatchedKeys};
 
 /// A [`Client`] as a connection of redis-rs; made by [`Client::redis`]. Cloning it is cheap.
 ///
@@ -68,6 +69,18 @@ impl ConnectionLike for WatchedKeys {
 
     fn get_db(&self) -> i64 {
         self.client.redis().get_db()
+    }
+}
+
+impl<T: DeserializeOwned> FromRedisValue for Json<T> {
+    fn from_redis_value(value: redis::Value) -> Result<Self, ParsingError> {
+        match value {
+            redis::Value::BulkString(bytes) => {
+                Self::decode(bytes).map_err(|it| it.to_string().into())
+            }
+            redis::Value::Nil => Err("there is no value; read it as an Option".into()),
+            _ => Err("the reply is not a string, so it cannot be JSON".into()),
+        }
     }
 }
 

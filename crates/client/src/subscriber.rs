@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::Stream;
 use tokio::task::JoinHandle;
 use tokio::time::Interval;
 
@@ -38,7 +41,7 @@ impl Subscription {
     }
 }
 
-/// An item of [`Subscriber::next`].
+/// An item of a [`Subscriber`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SubscriberEvent {
     /// A published message.
@@ -57,7 +60,8 @@ impl SubscriberEvent {
     }
 }
 
-/// Subscriptions on a connection of their own, which is replaced when it fails; made by [`Client::subscriber`].
+/// A [`Stream`] of published messages; made by [`Client::subscriber`]. It has a connection of its own, which it replaces after a
+/// failure. The items are the results of [`Subscriber::recv`], and the stream goes on after an error.
 ///
 /// Unread messages wait at the node. It closes a subscriber that falls too far behind, which then gets
 /// [`SubscriberEvent::Reconnected`].
@@ -122,7 +126,7 @@ impl Subscriber {
     /// # Errors
     /// [`Error::TimedOut`] when reconnecting takes longer than the client's timeout, [`Error::Server`] when a subscription is
     /// not allowed any more. The next call tries again.
-    pub async fn next(&mut self) -> Result<SubscriberEvent, Error> {
+    pub async fn recv(&mut self) -> Result<SubscriberEvent, Error> {
         loop {
             if let Some(event) = self.backlog.pop_front() {
                 self.backlog_bytes -= event.memory_bytes();
@@ -190,6 +194,16 @@ impl Subscriber {
     fn keep(&mut self, event: SubscriberEvent) {
         self.backlog_bytes += event.memory_bytes();
         self.backlog.push_back(event);
+    }
+}
+
+impl Stream for Subscriber {
+    type Item = Result<SubscriberEvent, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        // A new future for each poll loses nothing, because `recv` is cancel safe. It loses no wake-up either, because the socket, the
+        // interval and the connecting task each keep the waker themselves.
+        pin!(self.get_mut().recv()).poll(cx).map(Some)
     }
 }
 

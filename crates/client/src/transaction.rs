@@ -8,6 +8,7 @@ use crate::client::unexpected;
 use crate::pool::DedicatedConnection;
 use crate::retry::{RetryBudget, is_transient};
 use crate::router::Port;
+use crate::span::traced;
 use crate::{Client, Command, Error, Pipeline, Slot, Value};
 
 /// The results of the commands of a transaction that has run.
@@ -43,9 +44,12 @@ impl Client {
         watch.check()?;
         let database = self.shared.database_slot();
         let slot = watch.slot(Keys::Every { first: 1, step: 1 }, database)?;
-        let (connection, reply) =
-            self.checkout(Port::Client, slot, watch, &mut RetryBudget::new(self.timeout)).await?;
-        reply.into_result()?;
+        let connection = traced(self.command_span(&watch), async {
+            let mut budget = RetryBudget::new(self.timeout);
+            let (connection, reply) = self.checkout(Port::Client, slot, watch, &mut budget).await?;
+            reply.into_result().map(|_| connection)
+        })
+        .await?;
         Ok(WatchedKeys { client: self.clone(), database, slot, connection: Some(connection) })
     }
 
@@ -139,6 +143,11 @@ impl WatchedKeys {
         &mut self,
         pipeline: Pipeline,
     ) -> Result<Option<CommandResults>, Error> {
+        let span = self.client.batch_span("MULTI", &pipeline.commands);
+        traced(span, self.exec_untraced(pipeline)).await
+    }
+
+    async fn exec_untraced(&mut self, pipeline: Pipeline) -> Result<Option<CommandResults>, Error> {
         let multi = Command::new("MULTI");
         let Some(mut connection) = self.connection.take() else {
             return Err(multi.refused("a WATCH holds for one transaction; watch the keys again"));

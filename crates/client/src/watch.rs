@@ -1,26 +1,35 @@
 //! The topology as a stream of changes.
 
+use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::watch;
 
 use crate::topology::{Change, Topology};
 
-/// Reports every change of the topology to one reader; made by [`Client::watch`](crate::Client::watch).
+/// A [`Stream`] of every change of the topology; made by [`Client::watch`](crate::Client::watch). It ends when the last handle of
+/// the client is dropped.
 ///
 /// A change is the difference between the topology that this reader saw last and the present one. So there are no gaps:
 /// a slow reader gets fewer, larger changes, and memory does not grow. While the NameNode is down only the modes of
 /// databases are updated; afterwards all other changes are reported as one.
-#[derive(Debug, Clone)]
 pub struct Watch {
-    topologies: watch::Receiver<Arc<Topology>>,
+    topologies: Pin<Box<dyn Stream<Item = Arc<Topology>> + Send + Sync>>,
     seen: Arc<Topology>,
 }
 
 impl Watch {
-    pub(crate) fn new(mut topologies: watch::Receiver<Arc<Topology>>) -> Self {
-        let seen = topologies.borrow_and_update().clone();
-        Self { topologies, seen }
+    pub(crate) fn new(mut receiver: watch::Receiver<Arc<Topology>>) -> Self {
+        let seen = receiver.borrow_and_update().clone();
+        let topologies = stream::unfold(receiver, |mut receiver| async {
+            receiver.changed().await.ok()?;
+            let topology = receiver.borrow_and_update().clone();
+            Some((topology, receiver))
+        });
+        Self { topologies: Box::pin(topologies.fuse()), seen }
     }
 
     /// Returns the topology that this reader saw last; at first the one at the beginning of the watch.
@@ -28,12 +37,25 @@ impl Watch {
         &self.seen
     }
 
-    /// Waits for the next change; `None` when the client is closed. Cancel safe.
-    pub async fn next(&mut self) -> Option<Change> {
-        self.topologies.changed().await.ok()?;
-        let topology = self.topologies.borrow_and_update().clone();
-        let change = Change::between(&self.seen, topology.clone());
-        self.seen = topology;
-        Some(change)
+    /// Waits for the next item of the stream, for programs that do not import `StreamExt`. Cancel safe.
+    pub async fn recv(&mut self) -> Option<Change> {
+        self.next().await
+    }
+}
+
+impl Stream for Watch {
+    type Item = Change;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change>> {
+        Poll::Ready(ready!(self.topologies.poll_next_unpin(cx)).map(|topology| {
+            let before = std::mem::replace(&mut self.seen, topology.clone());
+            Change::between(&before, topology)
+        }))
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Watch(version {})", self.seen.version())
     }
 }

@@ -22,31 +22,48 @@ pub struct RedisUrl {
     pub database: Option<u8>,
 }
 
+/// What is wrong with a URL. The text does not repeat the URL, which may hold a password.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    /// The scheme is missing or unknown.
+    #[error("expected redis://HOST:PORT")]
+    Scheme,
+    /// The URL has a query or a fragment.
+    #[error("options after ? or # are not supported; remove them")]
+    Query,
+    /// The host or the port is malformed.
+    #[error("expected one HOST:PORT after the scheme and the login")]
+    Address,
+    /// The path is not a small number.
+    #[error("the path must be the number of a database")]
+    Database,
+}
+
 impl RedisUrl {
     /// Parses a URL whose scheme is `redis`, `rediss`, `valkey` or `valkeys`. Only the host is required.
     ///
     /// # Errors
-    /// Says what is wrong. The text does not repeat the URL, which may hold a password.
-    pub fn parse(url: &str) -> Result<Self, &'static str> {
+    /// When the URL has another form.
+    pub fn parse(url: &str) -> Result<Self, UrlError> {
         let (has_tls, rest) = match url.split_once("://") {
             Some(("redis" | "valkey", rest)) => (false, rest),
             Some(("rediss" | "valkeys", rest)) => (true, rest),
-            _ => return Err("expected redis://HOST:PORT"),
+            _ => return Err(UrlError::Scheme),
         };
         // The last @ ends the login, so that a password needs no escapes except for %.
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         if rest.contains(['?', '#']) {
-            return Err("options after ? or # are not supported; remove them");
+            return Err(UrlError::Query);
         }
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let has_port = host.contains(':') && !host.ends_with(']');
         let address = if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") };
         if address.contains([',', ' ']) || !is_host_and_port(&address) {
-            return Err("expected one HOST:PORT after the scheme and the login");
+            return Err(UrlError::Address);
         }
         let database = match path.trim_end_matches('/') {
             "" => None,
-            path => Some(path.parse().map_err(|_| "the path must be the number of a database")?),
+            path => Some(path.parse().map_err(|_| UrlError::Database)?),
         };
         let decode = |text| percent_decode_str(text).collect();
         let (user, password) = match login.split_once(':') {

@@ -25,7 +25,7 @@ pub(crate) async fn run(args: &WatchArgs) -> CliResult {
     print_lines(&diff::describe_topology(watch.topology()), style)?;
     loop {
         let before = watch.topology().clone();
-        let Some(change) = watch.next().await else { return Ok(()) };
+        let Some(change) = watch.recv().await else { return Ok(()) };
         let departures = departures(args, &change).await;
         print_lines(&diff::describe_change(&before, &change, &departures), style)?;
     }

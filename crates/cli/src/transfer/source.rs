@@ -55,7 +55,7 @@ impl Source {
         // The URL is not repeated, since it may hold a password.
         let wrong = |reason: &str| CliError::Usage(format!("wrong URL: {reason}"));
         let RedisUrl { has_tls, user, password: own_password, address, database } =
-            RedisUrl::parse(url).map_err(wrong)?;
+            RedisUrl::parse(url).map_err(|error| wrong(&error.to_string()))?;
         let tls = match has_tls {
             true => TlsContext::client(tls).map_err(|it| CliError::Usage(it.to_string()))?,
             false if tls == TlsOptions::default() => TlsContext::default(),

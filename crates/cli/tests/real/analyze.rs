@@ -1,4 +1,4 @@
-//! `annulet analyze` and the metric of its forecast. `scripts/checks/eviction --forecast` checks their accuracy.
+//! `annulet analyze` and the metric of its forecast. `scripts/checks/forecast` checks their accuracy.
 
 use std::time::Duration;
 

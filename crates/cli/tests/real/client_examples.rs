@@ -3,6 +3,10 @@
 
 #[path = "../../../client/examples/blocking.rs"]
 mod blocking;
+#[path = "../../../client/examples/json.rs"]
+mod json;
+#[path = "../../../client/examples/quick_start.rs"]
+mod quick_start;
 #[path = "../../../client/examples/redis_rs.rs"]
 mod redis_rs;
 #[path = "../../../client/examples/scan.rs"]
@@ -19,13 +23,22 @@ use crate::support::Cluster;
 #[tokio::test]
 async fn the_examples_of_the_client_library_run_twice() {
     let cluster = Cluster::start(3);
-    let address = cluster.namenode_address();
+    let address = format!("redis://127.0.0.1:{}", cluster.ports()[1]);
     for _ in 0..2 {
         blocking::run(&address).await.expect("blocking");
+        json::run(&address).await.expect("json");
+        quick_start::run(&address).await.expect("quick_start");
         redis_rs::run(&address).await.expect("redis_rs");
         scan::run(&address).await.expect("scan");
         subscriber::run(&address).await.expect("subscriber");
         transaction::run(&address).await.expect("transaction");
         unsharded::run(&address).await.expect("unsharded");
     }
+}
+
+#[test]
+fn the_readme_of_the_client_library_shows_the_quick_start() {
+    let example = include_str!("../../../client/examples/quick_start.rs");
+    let (_, body) = example.split_once("Client::connect(address)").expect("it connects");
+    assert!(include_str!("../../../client/README.md").contains(body));
 }

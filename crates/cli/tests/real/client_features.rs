@@ -182,14 +182,14 @@ async fn a_subscriber_reports_a_drain_and_a_crash_and_keeps_its_subscriptions() 
         cluster.add_node();
         cluster.settle();
         remove(&mut cluster, old);
-        assert_eq!(subscriber.next().await?, SubscriberEvent::Reconnected);
+        assert_eq!(subscriber.try_next().await?, Some(SubscriberEvent::Reconnected));
         wait::until("the node has left", TIMEOUT, || client.topology().members().len() == 1);
         client.cmd(["PUBLISH", "ended", "text"]).await?;
         for (verb, channel, pattern) in
             [("PUBLISH", "a", None), ("PUBLISH", "bb", Some("b*".into())), ("SPUBLISH", "c", None)]
         {
             client.cmd([verb, channel, "text"]).await?;
-            let SubscriberEvent::Message(message) = subscriber.next().await? else {
+            let SubscriberEvent::Message(message) = subscriber.recv().await? else {
                 panic!("a second gap")
             };
             assert_eq!((message.channel, message.pattern), (channel.into(), pattern));
@@ -209,9 +209,8 @@ async fn published_messages_arrive_in_order_and_count_the_subscribers_of_all_nod
             texts.clone().fold(client.pipeline(), |all, text| all.cmd(["PUBLISH", channel, &text]));
         assert_eq!(all.run().await, vec![Ok(Value::Integer(1)); 200]);
         for text in texts {
-            assert!(
-                matches!(subscriber.next().await?, SubscriberEvent::Message(it) if it.payload == text)
-            );
+            let event = subscriber.try_next().await?;
+            assert!(matches!(event, Some(SubscriberEvent::Message(it)) if it.payload == text));
         }
     }
     Ok(())
@@ -384,6 +383,23 @@ async fn without_a_namenode_transactions_use_the_given_client_ports_and_no_other
     let client = Client::connect(&seeds).await?;
     client.pipeline().incr("a").exec().await?;
     assert_eq!(client.incr("a").await?, 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_url_selects_the_user_and_the_database_also_after_its_node_has_left() -> TestResult {
+    let mut cluster = Cluster::start(2);
+    let [sharded, unsharded] = connect(&cluster).await?;
+    let seed = cluster.ports()[0];
+    let rules = ["ACL", "SETUSER", "ali", "on", ">a@b", "~ali:*", "+@all"];
+    crate::support::Client::connect(seed).call(&rules);
+    Client::connect(format!("redis://ali:wrong@{}", address(seed))).await.expect_err("refused");
+    let ali = Client::connect(format!("redis://ali:a%40b@{}/{DATABASE}", address(seed))).await?;
+    drain(&mut cluster, seed);
+    ali.pipeline().incr("ali:a").incr("ali:b").exec().await?;
+    assert_eq!((sharded.dbsize().await?, unsharded.dbsize().await?), (0, 2));
+    let refused = ali.incr("other").await.expect_err("not a key of this user");
+    assert_eq!(refused.server().map(|error| error.code.as_str()), Some("NOPERM"));
     Ok(())
 }
 

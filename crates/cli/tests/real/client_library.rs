@@ -139,7 +139,7 @@ async fn write_in_order(
 
 async fn listen(client: Library, news: Arc<TopologyChanges>) {
     let mut watch = client.watch();
-    while let Some(change) = watch.next().await {
+    while let Some(change) = watch.recv().await {
         let slots: usize = change.moved.iter().map(|moved| moved.slots.len()).sum();
         if slots > 0 {
             // A slow reader gets several versions as one change.

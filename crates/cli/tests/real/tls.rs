@@ -83,7 +83,11 @@ fn clients_and_subcommands_work_with_server_and_with_mutual_authentication() {
             server_name: None,
         });
         tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let client = Options::new().tls(tls.unwrap()).connect([address(port)]).await.unwrap();
+            let url = format!("rediss://{}", address(port));
+            // Without options, the URL asks for TLS with the system's certificates, among which the test's CA is not.
+            let error = Options::new().connect(&url).await.unwrap_err().to_string();
+            assert!(error.contains("certificate"), "{error}");
+            let client = Options::new().tls(tls.unwrap()).connect(&url).await.unwrap();
             assert!(client.watch().topology().generation() > 0, "the NameNode has answered");
             let value = vec![7; 8 << 20];
             client.set("large", &value).await.unwrap();

@@ -66,7 +66,7 @@ async fn a_subscriber_leaves_a_silent_node_although_each_call_is_cancelled() {
     let mut subscriber = client.subscriber();
     subscriber.subscribe(Subscription::Channel("a".into())).await.expect("confirmed");
     let event = loop {
-        if let Ok(event) = tokio::time::timeout(Duration::ZERO, subscriber.next()).await {
+        if let Ok(event) = tokio::time::timeout(Duration::ZERO, subscriber.recv()).await {
             break event;
         }
     };
@@ -89,9 +89,9 @@ async fn messages_ahead_of_a_confirmation_are_kept_up_to_a_limit_and_then_the_ga
         subscriber.subscribe(Subscription::Channel(channel.into())).await.expect("confirmed");
     }
     for _ in 0..32 {
-        assert!(matches!(subscriber.next().await, Ok(SubscriberEvent::Message(_))));
+        assert!(matches!(subscriber.recv().await, Ok(SubscriberEvent::Message(_))));
     }
-    assert!(matches!(subscriber.next().await, Ok(SubscriberEvent::Reconnected)));
+    assert!(matches!(subscriber.recv().await, Ok(SubscriberEvent::Reconnected)));
 }
 
 #[tokio::test]
@@ -156,7 +156,7 @@ async fn a_subscriber_goes_on_after_it_has_removed_a_subscription_that_is_not_al
     for channel in ["a", "b"] {
         subscriber.subscribe(Subscription::Channel(channel.into())).await.expect("confirmed");
     }
-    assert!(matches!(subscriber.next().await, Err(Error::Server(_))));
+    assert!(matches!(subscriber.recv().await, Err(Error::Server(_))));
     assert_eq!(subscriber.unsubscribe(&Subscription::Channel("b".into())).await, Ok(()));
-    assert_eq!(subscriber.next().await, Ok(SubscriberEvent::Reconnected));
+    assert_eq!(subscriber.recv().await, Ok(SubscriberEvent::Reconnected));
 }

@@ -259,13 +259,15 @@ async fn nobody_at_any_address_is_said_for_each() {
 }
 
 #[tokio::test]
-async fn an_address_with_a_password_is_refused_and_not_repeated() {
+async fn a_malformed_address_with_a_password_is_refused_and_not_repeated() {
     let node = FakeNode::start(storing()).await;
     let (namenode, _client) = cluster_of(&[&node], options()).await;
     for address in [
-        "redis://ali:sesame@127.0.0.1:1/0",
+        "redis://ali:sesame@127.0.0.1:1/first",
+        "redis://ali:sesame",
+        "https://ali:sesame@127.0.0.1:1",
         "ali:sesame@127.0.0.1:1",
-        "redis://:sesame,sesame@127.0.0.1:1",
+        "redis://:sesame@127.0.0.1:1,sesame:1",
         "redis://127.0.0.1:1?password=sesame",
         "127.0.0.1:1,password=sesame",
     ] {

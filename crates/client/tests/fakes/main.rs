@@ -2,6 +2,8 @@
 
 mod dedicated;
 mod faults;
+mod json;
 mod routing;
 mod sharding;
+mod spans;
 mod support;

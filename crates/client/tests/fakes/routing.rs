@@ -86,7 +86,7 @@ async fn a_pushed_change_sends_the_next_command_to_the_new_owner_without_a_redir
     client.set(HIGH, "1").await.expect("the old owner");
     let moved = change(1, 2, "8192-16383", addresses[0], &[]);
     namenode.publish(&moved, &whole(2, &addresses));
-    let change = watch.next().await.expect("a change");
+    let change = watch.recv().await.expect("a change");
     assert_eq!((change.from_version, change.to_version), (1, 2));
     assert_eq!(change.moved[0].slots.to_string(), "8192-16383");
     assert_eq!(change.moved[0].to.as_deref(), Some(&*format!("id.{}", addresses[0])));
@@ -105,7 +105,7 @@ async fn a_gap_in_the_changes_is_healed_by_a_whole_document() {
     let mut watch = client.watch();
     let late = change(7, 8, "0-9", addresses[1], &[]);
     namenode.publish(&late, &whole(8, &[addresses[1], addresses[0]]));
-    let change = watch.next().await.expect("a change");
+    let change = watch.recv().await.expect("a change");
     assert_eq!((change.from_version, change.to_version), (1, 8));
     assert_eq!(change.moved.iter().map(|moved| moved.slots.len()).sum::<usize>(), 16384);
     client.set(HIGH, "1").await.expect("the new owner");
@@ -129,7 +129,7 @@ async fn changes_of_a_namenode_with_a_restored_store_apply_to_its_own_topology()
     let restored = FakeNameNode::start_at(&address, &whole(0, &only)).await;
     restored.wait_for_subscriptions(1).await;
     restored.publish(&change(0, 2, "0-16383", addresses[1], &[]), &whole(2, &only));
-    let change = watch.next().await.expect("a change");
+    let change = watch.recv().await.expect("a change");
     assert_eq!((change.from_version, change.to_version), (1, 2));
     assert_eq!(Vec::from_iter(change.topology.members().iter().map(|it| &it.cluster)), only);
 }
@@ -149,7 +149,7 @@ async fn while_the_namenode_is_down_data_goes_on_and_then_changes_come_again() {
     assert_eq!(client.topology().version(), 1);
     let back = whole(5, &[addresses[1], addresses[0]]);
     let _namenode = FakeNameNode::start_at(&address, &back).await;
-    assert_eq!(watch.next().await.expect("a change").to_version, 5);
+    assert_eq!(watch.recv().await.expect("a change").to_version, 5);
     client.set(LOW, "2").await.expect("the new owner");
     assert!(high.heard().contains(&"SET a{b} 2".to_owned()));
 }
@@ -242,7 +242,7 @@ async fn without_a_namenode_datanodes_are_asked_and_a_redirect_makes_the_client_
     let mut watch = client.watch();
     *said.lock().unwrap() = owner.address.clone();
     client.set(LOW, "1").await.expect("the owner");
-    watch.next().await.expect("the nodes were asked again");
+    watch.recv().await.expect("the nodes were asked again");
     assert_eq!(client.topology().members()[0].cluster, owner.address);
     client.set(HIGH, "1").await.expect("the owner");
     assert_eq!(client.stats().moved, 1, "the second slot was known by then");
@@ -274,7 +274,7 @@ async fn a_namenode_that_was_down_when_a_datanode_named_it_is_followed_when_it_i
     let mut watch = client.watch();
     assert_eq!(client.topology().cluster_id(), "");
     let _back = FakeNameNode::start_at(&address, &whole(7, &[&node.address])).await;
-    watch.next().await.expect("a change");
+    watch.recv().await.expect("a change");
     assert_eq!((client.topology().cluster_id(), client.topology().version()), ("c", 7));
 }
 
@@ -348,7 +348,7 @@ async fn a_member_that_left_and_hangs_does_not_hold_its_slots_up() {
     let only = [addresses[1]];
     let mut watch = client.watch();
     namenode.publish(&change(1, 2, "0-8191", addresses[1], &addresses[..1]), &whole(2, &only));
-    watch.next().await.expect("a change");
+    watch.recv().await.expect("a change");
     client.set(LOW, "2").await.expect("the heir");
     let error = lost.await.expect("no panic").expect_err("nobody knows");
     assert!(error.to_string().contains("has left the cluster"), "{error}");

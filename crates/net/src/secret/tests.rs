@@ -1,5 +1,7 @@
 //! Handshakes between sides with the same secret, with different ones, or without.
 
+use std::os::unix::fs::PermissionsExt;
+
 use annulet_resp::{Limits, OwnedArgs, RequestParser};
 
 use super::*;

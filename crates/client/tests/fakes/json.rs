@@ -1,0 +1,22 @@
+//! Tests values that are serde types.
+
+use std::collections::BTreeMap;
+
+use annulet_client::Error;
+
+use crate::support::{FakeNode, cluster_of, options, storing};
+
+#[tokio::test]
+async fn json_is_stored_as_text_and_a_wrong_value_is_an_error() {
+    let node = FakeNode::start(storing()).await;
+    let (_namenode, client) = cluster_of(&[&node], options()).await;
+    let unrepresentable = BTreeMap::from([((1, 2), 3)]);
+    let error = client.set_json("k", &unrepresentable).await.expect_err("keys must be strings");
+    assert!(matches!(error, Error::Encode { .. }) && !error.may_have_run(), "{error}");
+
+    client.set_json("k", &[1, 2]).await.expect("stored");
+    assert_eq!(node.heard(), ["SET k [1,2]"]);
+    assert_eq!(client.get_json("k").await, Ok(Some(vec![1, 2])));
+    assert_eq!(client.get_json::<u8>("missing").await, Ok(None));
+    assert!(matches!(client.get_json::<String>("k").await, Err(Error::Decode { .. })));
+}
