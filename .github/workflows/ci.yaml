@@ -30,3 +30,41 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+
+  # The quick tests on ARM. Their programs all come from Debian.
+  linux-arm:
+    runs-on: ubuntu-24.04-arm
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: scripts/test
+
+  # `annulet dev` starts, and the client's first example runs against it.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo build --locked --bin annulet --example quick_start
+      - run: |
+          target/debug/annulet dev --port 8001 &
+          target/debug/annulet status --namenode 127.0.0.1:8000 --wait --members 3
+          target/debug/examples/quick_start redis://127.0.0.1:8001
+
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo build --locked --package annulet-client --examples

@@ -138,6 +138,13 @@ def from_conda_forge(program, package):
     return downloaded(package, _from_conda_forge) / "bin" / program
 
 
+def conda_forge_folder(name, packages):
+    """The folder `name` with these packages of conda-forge. Raises `Unavailable` without micromamba."""
+    if not shutil.which("micromamba"):
+        raise Unavailable(f"micromamba is missing, which gets {name} from conda-forge (https://mamba.readthedocs.io)")
+    return downloaded(name, lambda _, folder: _from_conda_forge(packages, folder))
+
+
 def from_debian(program, package):
     """The command that starts a program: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
     if path := shutil.which(program) or shutil.which(f"/usr/sbin/{program}"):
@@ -179,5 +186,5 @@ def _from_debian(package, folder):
 
 def _from_conda_forge(package, folder):
     run(["micromamba", "create", "--yes", "--quiet", "--no-rc", "--override-channels", "--channel", "conda-forge",
-         "--root-prefix", DOWNLOADS / "cache", "--prefix", folder, package])
+         "--root-prefix", DOWNLOADS / "cache", "--prefix", folder, *package.split()])
     shutil.rmtree(DOWNLOADS / "cache", ignore_errors=True)
