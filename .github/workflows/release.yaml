@@ -16,7 +16,10 @@ jobs:
     uses: ./.github/workflows/ci.yaml
 
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     # A binary that is built on the runner itself would need a newer glibc than Debian 12 has.
     container:
       image: rust:1.95-bookworm
@@ -36,13 +39,14 @@ jobs:
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - run: scripts/checks/package crates
       - uses: actions/upload-artifact@v4
         with:
-          name: dist
+          name: dist-${{ matrix.runner }}
           path: target/dist
           if-no-files-found: error
 
-  # Only this job may write, and it runs no code of a dependency. The runner has gh and skopeo.
+  # The jobs that have credentials run no code of a dependency. The runner has gh and buildah.
   publish:
     needs: [test, build]
     runs-on: ubuntu-24.04
@@ -58,8 +62,25 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v5
         with:
-          name: dist
+          pattern: dist-*
+          merge-multiple: true
           path: target/dist
-      # skopeo reads Docker's credentials.
+      # buildah reads Docker's credentials.
       - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
       - run: scripts/release publish "$GITHUB_REF_NAME" --image "$IMAGE"
+
+  # Publishes the Rust client and the crates that it needs. This comes last, because it cannot be undone.
+  crates:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    environment: crates-io
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      # The job `build` has verified the packages.
+      - run: cargo publish --workspace --locked --no-verify
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}

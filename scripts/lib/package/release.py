@@ -14,16 +14,35 @@ IMAGE_FILE = f"annulet-{VERSION}-image-{platform.machine()}.tar"
 
 
 def build(annulet, folder, repository, base_image=None):
-    """Fills an empty folder with the tarball, the Debian package, the image, the chart and their checksums.
+    """Fills an empty folder with the tarball, the Debian package, the image and the chart.
 
     `repository` is the name of the image without its tag. `base_image` is as in `containers.build_image`.
     """
     contents.build_tarball(annulet, folder)
     debian.build(annulet, folder)
     shutil.move(containers.build_image(annulet, VERSION, repository, base_image), folder / IMAGE_FILE)
-    _build_chart(folder, repository)
-    checksums = run(["sha256sum", *sorted(path.name for path in folder.iterdir())], cwd=folder)
-    (folder / "SHA256SUMS").write_text(checksums)
+    # The chart is the same for all processors, so one build makes it.
+    if platform.machine() == "x86_64":
+        _build_chart(folder, repository)
+
+
+def write_checksums(folder):
+    """Writes SHA256SUMS for the other files in a folder."""
+    names = sorted(path.name for path in folder.iterdir() if path.name != "SHA256SUMS")
+    (folder / "SHA256SUMS").write_text(run(["sha256sum", *names], cwd=folder))
+
+
+def push_images(folder, destination):
+    """Pushes the images in a folder, one for each processor, as one multi-architecture image. `destination` is as in buildah-push(1)."""
+    images = sorted(folder.glob(f"annulet-{VERSION}-image-*.tar"))
+    require(images, f"{folder} has no image; run: scripts/release build")
+    with tempfile.TemporaryDirectory() as storage:
+        manifest = [programs.installed("buildah", "buildah"), "--root", f"{storage}/root", "--runroot", f"{storage}/run",
+                    "--storage-driver", "vfs", "manifest"]
+        run([*manifest, "create", "annulet"])
+        for image in images:
+            run([*manifest, "add", "annulet", f"oci-archive:{image}"])
+        run([*manifest, "push", "--all", "annulet", destination], timeout_s=900)
 
 
 def check(annulet):
@@ -31,6 +50,10 @@ def check(annulet):
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
         build(annulet, folder, containers.REPOSITORY)
+        write_checksums(folder)
+        push_images(folder, f"oci:{folder}/registry")
+        [index] = json.loads((folder / "registry/index.json").read_text())["manifests"]
+        require("index" in index["mediaType"], f"the pushed image is no list of architectures: {index}")
         require(run(["sha256sum", "--check", "SHA256SUMS"], cwd=folder).count(": OK") == 4, "a release has four packages")
         [tarball], [package], [chart] = (folder.glob(pattern) for pattern in ("*.tar.gz", "*.deb", "*.tgz"))
         run(["tar", "--extract", "--strip-components=1", "--file", tarball], cwd=folder)
