@@ -1,4 +1,4 @@
-"""Runs the commands in the `console` blocks of docs/guides/tour.md, and compares their output with the page.
+"""Runs the commands in the `console` blocks of README.md and docs/guides/tour.md, and compares their output with the page.
 
 The ports are shifted to free ones, so the check needs no privileges and can run beside another cluster.
 In the output on the page, `...` stands for any text. A command whose output is not shown only has to succeed.
@@ -13,6 +13,7 @@ from ..processes import Processes, free_port
 NAMENODE_PORT = 7000
 # The ports of the NameNode and of four DataNodes, as distances from the NameNode's port.
 PORT_OFFSETS = [kind + node for kind in (0, 100, 200, 300) for node in range(5)]
+PAGES = ("README.md", "docs/guides/tour.md")
 START = "cargo run --release -- dev"
 TIMEOUT_S = 120
 # Without a terminal, redis-cli needs this flag to print replies as the reader sees them.
@@ -64,10 +65,15 @@ def check(annulet):
     programs.installed("redis-cli", "redis-tools")
     for name in [name for name in os.environ if name.startswith(("ANNULET_", "REDISCLI_"))]:
         del os.environ[name]
+    for name in PAGES:
+        _check_page(annulet, name)
+
+
+def _check_page(annulet, name):
     base = free_port(PORT_OFFSETS)
-    page = re.sub(r"\b7[0-3]0[0-4]\b", lambda port: str(int(port[0]) - NAMENODE_PORT + base), (ROOT / "docs/guides/tour.md").read_text())
-    (start, _), *commands = steps(page)
-    require(start == START, f"docs/guides/tour.md no longer begins with: {START}")
+    page = re.sub(r"\b7[0-3]0[0-4]\b", lambda port: str(int(port[0]) - NAMENODE_PORT + base), (ROOT / name).read_text())
+    require(START in page, f"{name} no longer starts its cluster with: {START}")
+    commands = [step for step in steps(page) if step[0] != START]
     with Processes() as processes:
         shell = Shell(processes, annulet, base)
         cluster = shell.start(f"exec {shlex.quote(str(annulet))} dev --port {base + 1}")
@@ -78,4 +84,4 @@ def check(annulet):
             if command == "annulet status":
                 wait_until(lambda: matches(shown, shell.run(command)), TIMEOUT_S, interval_s=0.2)
             output = shell.run(command)
-            require(matches(shown, output), f"docs/guides/tour.md shows:\n{shown}but the command printed:\n{output}")
+            require(matches(shown, output), f"{name} shows:\n{shown}but the command printed:\n{output}")
