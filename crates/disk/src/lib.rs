@@ -1,5 +1,5 @@
 //! The data directory of a DataNode. Every call blocks, and nothing here starts work by itself. The format is described in
-//! `docs/reference/data-directory.md`.
+//! `docs/internals/file-format.md`.
 //!
 //! - [`DataDirectory`]: the lock, the [`Identity`], and [loading](DataDirectory::load).
 //! - [`LogWriter`]: appends [records](Record) to the write-ahead log.

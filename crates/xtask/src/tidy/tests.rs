@@ -221,7 +221,8 @@ fn a_comment_that_leans_on_another_one_is_refused() {
 
 #[test]
 fn a_rule_that_is_not_listed_is_refused() {
-    let list = || File { path: "docs/internals/protocol.md".into(), text: "| R1 | A rule. |\n".into() };
+    let list =
+        || File { path: "docs/internals/protocol.md".into(), text: "| R1 | A rule. |\n".into() };
     let source = |text: &str| File { path: "crates/net/src/a.rs".into(), text: text.into() };
     assert!(check(&[list(), source("//! A (R1), RESP3, S3x and I/O.\n")]).is_empty());
     let found = check(&[list(), source("//! A (R2).\n")]);
