@@ -123,7 +123,7 @@ mod tests {
             ("valkey://[::1]:7001/", "[::1]:7001 /0"),
             ("redis://:@host:1/3", "host:1 /3"),
             ("redis://:a%40b@host:1", "host:1 /0 default:a@b"),
-            ("redis://ali:a,:@/?b@host:1/15", "host:1 /15 ali:a,:@/?b"),
+            ("redis://ali:a,:@/%3Fb@host:1/15", "host:1 /15 ali:a,:@/?b"),
             ("redis://ali@host:1", "host:1 /0 ali:"),
         ] {
             assert_eq!(applied(url, Options::new()), expected);

@@ -29,7 +29,9 @@ pub enum UrlError {
     #[error("expected redis://HOST:PORT")]
     Scheme,
     /// The URL has a query or a fragment.
-    #[error("options after ? or # are not supported; remove them")]
+    #[error(
+        "options after ? or # are not supported; in a password, write these signs as %3F and %23"
+    )]
     Query,
     /// The host or the port is malformed.
     #[error("expected one HOST:PORT after the scheme and the login")]
@@ -50,11 +52,14 @@ impl RedisUrl {
             Some(("rediss" | "valkeys", rest)) => (true, rest),
             _ => return Err(UrlError::Scheme),
         };
-        // The last @ ends the login, so that a password needs no escapes except for %.
-        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        // These checks come first, because an @ in a query or in a second URL would otherwise select another host.
         if rest.contains(['?', '#']) {
             return Err(UrlError::Query);
+        } else if rest.contains("://") {
+            return Err(UrlError::Address);
         }
+        // The last @ ends the login, so a password may contain @ and / without escapes.
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let has_port = host.contains(':') && !host.ends_with(']');
         let address = if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") };

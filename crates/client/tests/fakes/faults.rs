@@ -269,6 +269,8 @@ async fn a_malformed_address_with_a_password_is_refused_and_not_repeated() {
         "ali:sesame@127.0.0.1:1",
         "redis://:sesame@127.0.0.1:1,sesame:1",
         "redis://127.0.0.1:1?password=sesame",
+        "redis://127.0.0.1:1?password=open@sesame",
+        "redis://:sesame@127.0.0.1:1,redis://:sesame@127.0.0.1:2",
         "127.0.0.1:1,password=sesame",
     ] {
         // The client would keep an address that it has not tried, and log it later.
