@@ -13,7 +13,7 @@ from .contents import VERSION
 IMAGE_FILE = f"annulet-{VERSION}-image-{platform.machine()}.tar"
 
 
-def build(annulet, folder, repository, base_image=None):
+def build(annulet, folder, repository, base_image=None, has_chart=True):
     """Fills an empty folder with the tarball, the Debian package, the image and the chart.
 
     `repository` is the name of the image without its tag. `base_image` is as in `containers.build_image`.
@@ -21,8 +21,7 @@ def build(annulet, folder, repository, base_image=None):
     contents.build_tarball(annulet, folder)
     debian.build(annulet, folder)
     shutil.move(containers.build_image(annulet, VERSION, repository, base_image), folder / IMAGE_FILE)
-    # The chart is the same for all processors, so one build makes it.
-    if platform.machine() == "x86_64":
+    if has_chart:
         _build_chart(folder, repository)
 
 
