@@ -1,5 +1,6 @@
 //! The `tracing` span of a request. Its fields follow OpenTelemetry's conventions for database clients.
 
+use futures_util::TryFutureExt;
 use tracing::field::{Empty, display};
 use tracing::{Instrument, Span};
 
@@ -37,12 +38,12 @@ impl Client {
 }
 
 /// Runs `request` in `span`, and marks the span if the request fails.
-pub(crate) async fn traced<T>(
+pub(crate) fn traced<T>(
     span: Span,
     request: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let result = request.instrument(span.clone()).await;
-    result.inspect_err(|error| record_error(&span, error))
+) -> impl Future<Output = Result<T, Error>> {
+    // The future of an `async fn` would have room for the request twice.
+    request.instrument(span.clone()).inspect_err(move |error| record_error(&span, error))
 }
 
 /// Marks a span as failed. It gets only the kind of the error, because the text may quote an argument.
