@@ -49,8 +49,3 @@ pub use topology::{Change, Member, MemberState, MigratedSlots, Topology};
 pub use transaction::WatchedKeys;
 pub use value::{Message, Value};
 pub use watch::Watch;
-
-/// Compiles the example in the README of the repository.
-#[cfg(all(doctest, feature = "redis"))]
-#[doc = include_str!("../../../README.md")]
-struct RepositoryReadme;

@@ -37,7 +37,11 @@ async fn the_examples_of_the_client_library_run_twice() {
 }
 
 #[test]
-fn the_readme_of_the_client_library_shows_the_quick_start() {
+fn the_readmes_show_examples_that_compile() {
+    let example = include_str!("../../../client/examples/readme.rs");
+    let (_, program) = example.split_once("\n\n").expect("a comment comes first");
+    assert!(include_str!("../../../../README.md").contains(program));
+
     let example = include_str!("../../../client/examples/quick_start.rs");
     let (_, body) = example.split_once("Client::connect(address)").expect("it connects");
     assert!(include_str!("../../../client/README.md").contains(body));
