@@ -1,4 +1,4 @@
-//! What differs between operating systems. No other module of a server asks on which system it runs.
+//! The system calls that differ between operating systems.
 //!
 //! Linux is for production. macOS is for `annulet dev`, and has a simpler substitute for each function.
 

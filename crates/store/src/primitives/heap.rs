@@ -12,7 +12,7 @@ const QUANTUM_BYTES: usize = 8;
 const LG_CLASSES_PER_DOUBLING: u32 = 2;
 /// Larger allocations take exactly as many pages as they need.
 const CLASS_BYTES_MAX: usize = 8 * PAGE_BYTES;
-/// The size of jemalloc's pages. On ARM it is the largest page size that the system's kernels may have.
+/// The size of jemalloc's pages. On ARM, jemalloc assumes the largest page size that a kernel may use.
 const PAGE_BYTES: usize = match (cfg!(target_arch = "aarch64"), cfg!(target_vendor = "apple")) {
     (true, true) => 16 * 1024,
     (true, false) => 64 * 1024,
