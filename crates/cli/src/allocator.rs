@@ -1,7 +1,7 @@
 //! The allocator of the process, and its statistics.
 
 use annulet_net::process::AllocatorStats;
-use annulet_store::heap::AlignedAllocator;
+use annulet_store::heap::{AlignedAllocator, LARGE_PAGE_SLACK_BYTES};
 use tikv_jemalloc_ctl::{Access, AsName, Error, epoch, stats, version};
 use tikv_jemallocator::Jemalloc;
 
@@ -23,6 +23,7 @@ fn read() -> Result<AllocatorStats, Error> {
         allocated_bytes: stats::allocated::read()? as u64,
         active_bytes: stats::active::read()? as u64,
         resident_bytes: stats::resident::read()? as u64,
+        slack_bytes: LARGE_PAGE_SLACK_BYTES,
     })
 }
 

@@ -24,6 +24,8 @@ pub struct AllocatorStats {
     pub active_bytes: u64,
     /// Bytes of all pages that the allocator holds, including its own data and free pages that it has not returned yet.
     pub resident_bytes: u64,
+    /// Bytes between allocations that are normal for the allocator's page size, and so do not count as fragmentation.
+    pub slack_bytes: u64,
 }
 
 /// Sends SIGTERM to a child, which must not have been reaped: its process id could then be that of another process.
@@ -108,7 +110,9 @@ pub fn disable_huge_pages() {
 /// Takes tens of microseconds.
 pub fn fragmentation_bytes() -> u64 {
     let stats = STATS_HOOK.get().and_then(|hook| hook());
-    stats.map_or(0, |stats| stats.active_bytes.saturating_sub(stats.allocated_bytes))
+    stats.map_or(0, |stats| {
+        stats.active_bytes.saturating_sub(stats.allocated_bytes + stats.slack_bytes)
+    })
 }
 
 /// Returns the allocator's statistics, which are at most a second old; `None` when [`set_allocator_stats_hook`] was not called.

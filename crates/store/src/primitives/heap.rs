@@ -19,6 +19,10 @@ const PAGE_BYTES: usize = match (cfg!(target_arch = "aarch64"), cfg!(target_vend
     (false, _) => 4 * 1024,
 };
 
+/// Bytes by which partly filled pages exceed those of a heap with 4 KiB pages, however well the entries are packed. Each size class
+/// has a few such pages. A node with values of all sizes had 290.
+pub const LARGE_PAGE_SLACK_BYTES: u64 = 384 * (PAGE_BYTES as u64 - 4 * 1024);
+
 /// An allocator wrapper that guarantees every alignment on top of size classes that are multiples of 8 bytes.
 ///
 /// `A` must guarantee alignments up to 8, must respect requested alignments above 16, and must align sizes that are

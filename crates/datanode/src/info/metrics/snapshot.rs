@@ -112,6 +112,7 @@ impl MetricsSnapshot {
                 allocated_bytes: self.used_bytes(),
                 active_bytes: self.resident_bytes(),
                 resident_bytes: self.resident_bytes(),
+                slack_bytes: 0,
             })
         })
     }
