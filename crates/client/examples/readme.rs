@@ -9,7 +9,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut changes = client.watch();
     while let Some(change) = changes.recv().await {
-        println!("{} nodes joined and {} left", change.joined.len(), change.left.len());
+        change.joined.iter().for_each(|node| println!("{} has joined", node.id));
+        change.left.iter().for_each(|node| println!("{} has left", node.id));
     }
     Ok(())
 }

@@ -59,7 +59,8 @@ pub(crate) fn apply_urls(addresses: &mut [String], mut options: Options) -> Resu
             tried: vec![(format!("address {}", index + 1), reason.to_owned())],
         };
         if !address.contains("://") {
-            leader::parse_addresses(address).map_err(|_| wrong("neither a URL nor host:port"))?;
+            leader::parse_addresses(address)
+                .map_err(|_| wrong("expected redis://HOST:PORT or HOST:PORT"))?;
             continue;
         }
         let mut url = RedisUrl::parse(address).map_err(|error| wrong(&error.to_string()))?;

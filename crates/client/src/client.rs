@@ -45,7 +45,8 @@ impl Client {
     ///
     /// An address is that of any DataNode or NameNode. It has the form `redis://USER:PASSWORD@HOST:PORT/DATABASE`, in which only
     /// the host is required, or the form `HOST:PORT`. With `rediss://`, all connections use TLS and trust the system's
-    /// certificates. [`Options`] has the other settings.
+    /// certificates. The default port is 6379, as in Redis. In a password, write `%`, `?` and `#` as `%25`, `%3F` and `%23`.
+    /// [`Options`] has the other settings.
     ///
     /// # Errors
     /// [`Error::NoCluster`] when no address belongs to a cluster, when an address is malformed, or when two URLs differ in more

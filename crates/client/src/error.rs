@@ -71,7 +71,7 @@ pub enum Error {
         /// The reason, and what to use instead.
         reason: &'static str,
     },
-    /// None of the given addresses belongs to a cluster.
+    /// None of the given addresses leads to a cluster that accepts this client.
     NoCluster {
         /// Each address with the problem there.
         tried: Vec<(String, String)>,
@@ -145,11 +145,11 @@ impl fmt::Display for Error {
             ),
             Self::Refused { command, reason } => write!(f, "{command}: {reason}"),
             Self::NoCluster { tried } => {
-                f.write_str("no cluster found;")?;
+                f.write_str("cannot connect to the cluster")?;
                 for (index, (address, reason)) in tried.iter().enumerate() {
-                    write!(f, "{} {address}: {reason}", if index == 0 { "" } else { ";" })?;
+                    write!(f, "{} {address}: {reason}", if index == 0 { ":" } else { ";" })?;
                 }
-                f.write_str("; name a DataNode or the NameNode, as in redis://HOST:PORT")
+                Ok(())
             }
             Self::Encode { reason } => write!(f, "cannot write the value as JSON: {reason}"),
             Self::Decode { reason } => write!(f, "the value is not the expected JSON: {reason}"),

@@ -178,7 +178,7 @@ async fn wait_until_leading(
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             _ if line == RESP_REFUSAL.trim_end() => {
-                let reason = "it requires TLS; set the TLS options, such as --tls-ca-cert-file";
+                let reason = "it requires TLS; use rediss:// in a URL, or --tls-ca-cert-file on the command line";
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
             }
             _ if line.starts_with('-') => return Err(io::Error::other(&line[1..])),

@@ -37,7 +37,7 @@ pub enum UrlError {
     #[error("expected one HOST:PORT after the scheme and the login")]
     Address,
     /// The path is not a small number.
-    #[error("the path must be the number of a database")]
+    #[error("the path must be the number of a database, from 0 to 15")]
     Database,
 }
 

@@ -391,7 +391,9 @@ async fn a_url_selects_the_user_and_the_database_also_after_its_node_has_left() 
     let mut cluster = Cluster::start(2);
     let [sharded, unsharded] = connect(&cluster).await?;
     let seed = cluster.ports()[0];
-    let rules = ["ACL", "SETUSER", "ali", "on", ">a@b", "~ali:*", "+@all"];
+    let rules = ["ACL", "SETUSER", "ali", "on", ">a@b", "~ali:*"];
+    let needed = ["+info", "+cluster|slots", "+select", "+incr", "+multi", "+exec"];
+    let rules = [&rules[..], &needed].concat();
     crate::support::Client::connect(seed).call(&rules);
     Client::connect(format!("redis://ali:wrong@{}", address(seed))).await.expect_err("refused");
     let ali = Client::connect(format!("redis://ali:a%40b@{}/{DATABASE}", address(seed))).await?;

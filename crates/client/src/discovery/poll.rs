@@ -1,6 +1,7 @@
 //! Requests the owners of slots and the modes of databases from DataNodes: at first, and while the NameNode's channel is closed.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +79,12 @@ async fn ask(shared: &ClientState, mut connection: Connection) -> Option<(Connec
 pub(super) async fn identify_datanode(
     connection: &mut Connection,
 ) -> Result<DiscoveredServer, CallError> {
-    let reply = connection.call(&["CLUSTER", "SLOTS"]).await?;
+    let reply = connection.call(&["CLUSTER", "SLOTS"]).await.map_err(|error| match error {
+        CallError::Server(error) if error.is_unknown_command() => {
+            io::Error::other("this is neither a client port nor a cluster port of annulet").into()
+        }
+        error => error,
+    })?;
     let topology = read_slots(&reply).filter(|topology| !topology.members.is_empty());
     let mut topology = topology.ok_or(ReplyError::Malformed)?;
     let info = connection.call(&["INFO"]).await?;

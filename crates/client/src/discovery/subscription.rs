@@ -23,6 +23,7 @@ const QUIET: Duration = Duration::from_secs(5);
 pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
     let mut should_log_refusal = false;
+    let mut knows_only_seeds = shared.topology.borrow().generation() == 0;
     loop {
         for namenode in &sources.namenodes {
             let mut heard = false;
@@ -33,6 +34,11 @@ pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
                 tracing::warn!("lost the NameNode at {address}: {error}; connecting again");
                 backoff.reset();
                 should_log_refusal = true;
+                knows_only_seeds = false;
+            } else if std::mem::take(&mut knows_only_seeds) {
+                tracing::warn!(
+                    "cannot follow the NameNode at {address}: {error}; until that works, transactions, blocking commands and pub/sub need one of the nodes that the client was given"
+                );
             } else if matches!(error, CallError::Server(_))
                 && std::mem::take(&mut should_log_refusal)
             {
