@@ -19,7 +19,7 @@ IN_HEADERS = {
 }
 # `cargo deny` does not see these bundled works, so `check` looks for a phrase from the licence of each.
 BUNDLED = {"jemalloc": "Jason Evans", "Lua": "Lua.org, PUC-Rio", "SQLite": "disclaims copyright", "ring": "Brian Smith",
-           "BoringSSL": "LICENSE-BoringSSL", "fiat-crypto": "fiat-crypto", "uPlot": "Leon Sorokin"}
+           "BoringSSL": "LICENSE-BoringSSL", "fiat-crypto": "fiat-crypto", "uPlot": "Leon Sorokin", "Zstandard": "Meta Platforms"}
 
 
 def write(folder):
