@@ -1,5 +1,5 @@
 # For `promtool test rules`; scripts/checks/alerts runs it. Samples are a minute apart, and "1x4" is five of them.
-rule_files: [../../config/helm/annulet/files/alerts.yaml]
+rule_files: [../../../config/helm/annulet/files/alerts.yaml]
 tests:
   - name: "AnnuletSlotsUnavailable: a short fault, then one that outlasts a change of leader"
     interval: 1m
