@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_client::Error;
+use annulet_client::{Error, Json};
 
 use crate::support::{FakeNode, cluster_of, options, storing};
 
@@ -19,4 +19,12 @@ async fn json_is_stored_as_text_and_a_wrong_value_is_an_error() {
     assert_eq!(client.get_json("k").await, Ok(Some(vec![1, 2])));
     assert_eq!(client.get_json::<u8>("missing").await, Ok(None));
     assert!(matches!(client.get_json::<String>("k").await, Err(Error::Decode { .. })));
+}
+
+#[test]
+fn a_float_is_read_back_exactly() {
+    for number in (1..1000).map(|divisor| 1e9 / f64::from(divisor)) {
+        let json = Json(number).encode().expect("a finite number");
+        assert_eq!(Json::decode(json), Ok(Json(number)));
+    }
 }
