@@ -109,6 +109,17 @@ impl Error {
         }
     }
 
+    /// Returns the code that a server would give this error, such as `INDETERMINATE`.
+    pub(crate) fn code(&self) -> &str {
+        match self {
+            Self::Server(error) => &error.code,
+            _ if self.may_have_run() => "INDETERMINATE",
+            Self::TimedOut { .. } => "TRYAGAIN",
+            Self::CrossSlot { .. } => "CROSSSLOT",
+            _ => "ERR",
+        }
+    }
+
     /// Returns the error reply of the server, if that is the reason; for a split command, that of the part that failed.
     pub fn server(&self) -> Option<&ServerError> {
         match self {

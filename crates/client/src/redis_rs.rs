@@ -88,10 +88,7 @@ impl From<Error> for RedisError {
     fn from(error: Error) -> Self {
         let line = match &error {
             Error::Server(error) => error.to_string(),
-            _ if error.may_have_run() => format!("INDETERMINATE {error}"),
-            Error::TimedOut { .. } => format!("TRYAGAIN {error}"),
-            Error::CrossSlot { .. } => format!("CROSSSLOT {error}"),
-            _ => format!("ERR {error}"),
+            _ => format!("{} {error}", error.code()),
         };
         // Only the parser of redis-rs gives an error its kind, by which `Script` recognises NOSCRIPT.
         let reply = format!("-{}\r\n", line.replace(['\r', '\n'], " "));

@@ -46,14 +46,7 @@ pub(crate) fn traced<T>(
     request.instrument(span.clone()).inspect_err(move |error| record_error(&span, error))
 }
 
-/// Marks a span as failed. It gets only the kind of the error, because the text may quote an argument.
+/// Marks a span as failed. It gets only the code of the error, because the text may quote an argument.
 pub(crate) fn record_error(span: &Span, error: &Error) {
-    let kind = match error {
-        Error::Server(error) => &error.code,
-        Error::TimedOut { .. } => "TIMEOUT",
-        Error::CrossSlot { .. } => "CROSSSLOT",
-        _ if error.may_have_run() => "INDETERMINATE",
-        _ => "ERR",
-    };
-    span.record("error.type", display(kind)).record("otel.status_code", "ERROR");
+    span.record("error.type", display(error.code())).record("otel.status_code", "ERROR");
 }
