@@ -155,6 +155,9 @@ impl fmt::Display for Error {
                 "{command}: its keys are in several slots; give them a common {{hash tag}}, or use an unsharded database"
             ),
             Self::Refused { command, reason } => write!(f, "{command}: {reason}"),
+            Self::NoCluster { tried } if tried.is_empty() => {
+                f.write_str("the list of addresses is empty; name a node, as in redis://HOST:PORT")
+            }
             Self::NoCluster { tried } => {
                 f.write_str("cannot connect to the cluster")?;
                 for (index, (address, reason)) in tried.iter().enumerate() {
