@@ -1,8 +1,11 @@
 //! Values that are serde types, stored as JSON.
 
+mod finite;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::finite::FiniteCheck;
 use crate::{Client, Error};
 
 /// A serde type that is stored as JSON, in a string, a field, an element or a message.
@@ -17,12 +20,17 @@ use crate::{Client, Error};
 pub struct Json<T>(pub T);
 
 impl<T: Serialize> Json<T> {
-    /// Returns the value as JSON. As with `serde_json`, a float that is infinite or NaN becomes `null`.
+    /// Returns the value as JSON.
     ///
     /// # Errors
-    /// [`Error::Encode`] when JSON cannot represent the value, such as a map whose keys are structs.
+    /// [`Error::Encode`] when JSON cannot represent the value, such as NaN, infinity, or a map whose keys are structs.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
-        serde_json::to_vec(&self.0).map_err(|error| Error::Encode { reason: error.to_string() })
+        let failed = |error: serde_json::Error| Error::Encode { reason: error.to_string() };
+        let json = serde_json::to_vec(&self.0).map_err(failed)?;
+        if json.windows(4).any(|word| word == b"null") {
+            self.0.serialize(FiniteCheck).map_err(failed)?;
+        }
+        Ok(json)
     }
 }
 

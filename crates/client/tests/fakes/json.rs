@@ -28,3 +28,22 @@ fn a_float_is_read_back_exactly() {
         assert_eq!(Json::decode(json), Ok(Json(number)));
     }
 }
+
+#[test]
+fn a_float_that_json_cannot_represent_is_refused_wherever_it_is() {
+    #[derive(serde::Serialize)]
+    enum Shape {
+        Struct { sizes: Vec<Option<f32>> },
+        Tuple(u128, BTreeMap<u8, f32>),
+    }
+    let shapes = |size| {
+        let in_map = Shape::Tuple(u128::MAX, BTreeMap::from([(1, size)]));
+        [Shape::Struct { sizes: vec![None, Some(size)] }, in_map].map(|it| Json((it, ())).encode())
+    };
+    assert!(shapes(1.5).iter().all(Result::is_ok));
+    for size in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
+        let reason = format!("JSON has no number for {size}");
+        let refused = Err(Error::Encode { reason });
+        assert_eq!(shapes(size), [refused.clone(), refused]);
+    }
+}
