@@ -134,6 +134,8 @@ mod model;
 pub mod mutant;
 pub mod policy;
 pub mod read_lease;
+#[cfg(test)]
+mod recorded_formats;
 pub mod replication;
 pub mod settings;
 pub mod sharding;

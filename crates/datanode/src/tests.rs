@@ -10,6 +10,7 @@ pub(crate) mod member;
 mod memory;
 mod offload;
 mod reachability;
+pub(crate) mod recorded_frames;
 mod reply_credit;
 mod scripts;
 mod spill;

@@ -63,6 +63,7 @@ mod persistence;
 mod ports;
 mod pubsub;
 mod queues;
+mod recorded_data;
 mod redis_py;
 mod replicas;
 mod request_parsing;

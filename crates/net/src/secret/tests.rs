@@ -152,3 +152,23 @@ fn a_secret_is_long_and_never_shown() {
     let missing = Secret::from_file(Path::new("/nowhere/secret")).expect_err("no file");
     assert!(missing.to_string().contains("/nowhere/secret"), "{missing}");
 }
+
+/// The expected values were computed with Python's `hmac`. They must never change (docs/decisions/0067).
+#[test]
+fn proofs_and_fingerprints_are_those_of_the_first_release() {
+    let key = &secret(TEXT).keys()[0];
+    let nonces = NoncePair { caller: "1".repeat(32), callee: "2".repeat(32) };
+    let proof = |role| key.proof(role, &nonces, node_identity(None, "a:7001", 7).as_bytes());
+    assert_eq!(
+        proof(HandshakeRole::Caller),
+        "af4d6b6170cd8f3b6ebc19f4aa99ef43fd6253ccd00b1ef371e72e2dc20c8948"
+    );
+    assert_eq!(
+        proof(HandshakeRole::Callee),
+        "b984b9975674a9acaf02829c35611f6fb1f7533f9ad22729902b33ae586d171b"
+    );
+    assert_eq!(
+        key.fingerprint("salt"),
+        "bc4d70232dad8371251bf03bac45342a0a04546922f574c365e33c605b876de1"
+    );
+}

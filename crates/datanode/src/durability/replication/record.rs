@@ -165,6 +165,7 @@ fn take_number(input: &mut &[u8]) -> Result<u64, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::recorded_frames::assert_recorded;
 
     #[test]
     fn a_stream_that_is_cut_at_any_byte_yields_whole_records_only() {
@@ -181,6 +182,7 @@ mod tests {
         let record = ChangeRecord { slot, sequence: 130, effects, offloaded, annotation };
         Record::encode_changes_header(&record, term, 128, &mut bytes);
         bytes.extend(effects.iter().chain(b"ab"));
+        assert_recorded("records of a replication stream", &bytes);
         let changes =
             Changes { base: 128, sequence: 130, effects, annotation: b"ab", is_slow: true };
         let all = [RecordBody::Attach(attach), RecordBody::Changes(changes)].map(|body| Record {

@@ -4,10 +4,15 @@ use annulet_commands::{PartialResult, ScanCursor, ScanPage};
 use annulet_resp::OwnedArgs;
 use annulet_ring::Slot;
 use annulet_store::Db;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::codec::{decode, encode};
-use super::scripts::{GetScripts, ScriptPage, StoreScript};
-use super::{Gather, GatherPart, Scan};
+use super::scripts::{
+    FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, ScriptPage, StoreScript,
+};
+use super::*;
+use crate::tests::recorded_frames::assert_recorded;
 
 const BINARY: &[u8] = b"\x00\xff\r\n";
 
@@ -29,6 +34,50 @@ fn the_example_in_the_protocol_document_is_what_a_node_sends() {
     result.push(b"a");
     let part = GatherPart { done: keys().slots, result };
     assert_eq!(encode(&part), b"\x0b10923-16383\x00\x05\x01\x00\x00\x00a");
+}
+
+/// Checks that a body of protocol 25 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
+#[track_caller]
+fn check_body<T: Serialize + DeserializeOwned>(name: &str, body: &[u8]) {
+    let value: T = decode(body).expect(name);
+    assert_eq!(encode(&value), body, "{name}");
+    let fields = serde_json::to_string(&value).expect("JSON").replace('"', "");
+    assert_recorded(&format!("{name} {}", body.escape_ascii()), fields.as_bytes());
+}
+
+#[track_caller]
+fn check_call<R: PeerRequest>(request: &[u8], response: &[u8]) {
+    check_body::<R>(&format!("CALL {}", R::NAME), request);
+    check_body::<R::Response>(&format!("ANSWER {}", R::NAME), response);
+}
+
+#[test]
+fn the_requests_and_responses_of_protocol_25_keep_their_meaning() {
+    let result = b"\x04\x05\x01\0\0\0k";
+    check_call::<Gather>(
+        b"\x11\x04\x031-2\x64\x0b*1\r\n$1\r\nx\r\n",
+        &[b"\x011", &result[..]].concat(),
+    );
+    check_call::<Scan>(b"\x01\x02\x0b*1\r\n$1\r\nx\r\n", &[b"\x01\x03", &result[..]].concat());
+    check_call::<ApplyCopy>(b"\x01\x02\x01e", b"");
+    check_call::<CountDatabases>(b"", &[&b"\x01\x03\x02"[..], &[0; 15]].concat());
+    check_call::<CountReplicas>(b"\x031-2\x03\x64", b"\x02\x01");
+    check_call::<AcquireLeases>(b"\x09\x01\x02\x03\x01\x01r", b"\x02\x01\x01r\x03\x04\0");
+    check_call::<RenewLeases>(b"\x09\x01\x02\x03", b"\x01\x02");
+    check_call::<RecallLeases>(b"\x02\x03\x04", b"");
+    check_call::<AppliedVersion>(b"\x01", b"\x2a");
+    check_call::<CheckSettings>(b"\x01\x09maxmemory\x031gb", b"");
+    check_call::<DiskRequest>(b"\0", b"\x01\x04\x03\x02\x05");
+    check_call::<DiskRequest>(b"\x01", b"\0");
+    check_call::<DiskRequest>(b"\x02", b"\0");
+    check_call::<StoreScript>(b"\x01\x01s", b"");
+    check_call::<FlushScripts>(b"", b"");
+    for (scope, outcome) in [(0, 0), (1, 1), (2, 2), (2, 3)] {
+        check_call::<KillScripts>(&[scope, 100], &[outcome]);
+    }
+    check_call::<LongestFunction>(b"", b"\x01\x0b*1\r\n$1\r\nx\r\n\x04");
+    check_call::<GetScripts>(&[&b"\x01\x28"[..], &[b'a'; 40]].concat(), b"\x01\0\x01s");
+    check_call::<ListScripts>(b"\x02", b"\x01\x01\x01s\x01\x03");
 }
 
 #[test]

@@ -240,3 +240,49 @@ impl Acknowledgement {
         Some(Self { lease_version: u64::from_le_bytes(*version), announced })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use annulet_resp::{Limits, RequestParser};
+
+    use super::*;
+    use crate::tests::recorded_frames::assert_recorded;
+
+    #[test]
+    fn a_batch_with_every_kind_of_record_reads_as_it_was_written() {
+        // Each record is named after its kind, so the recording shows which code stands for which kind.
+        let count = |kind: ChannelKind| SubscriptionDelta::Set {
+            kind,
+            name: format!("{kind:?}").as_bytes().into(),
+            count: 7,
+        };
+        let message = |audience: DeliveryScope| {
+            let channel = format!("{audience:?}").into_bytes();
+            let message = Arc::new(Publication { audience, channel, text: b"text".to_vec() });
+            OutboundPublication { message, unwanted_at: Some(8) }
+        };
+        let changes = [SubscriptionDelta::Reset, SubscriptionDelta::Barrier];
+        let batch = MessageBatch {
+            session: 2,
+            sequence: 3,
+            version: 4,
+            through: 5,
+            is_publishing: true,
+            has_lost: false,
+            skipped_at: Some(6),
+            changes: changes.into_iter().chain(KINDS.map(count)).collect(),
+            messages: AUDIENCES.map(message).into(),
+        };
+        let mut out = BytesMut::new();
+        batch.encode(9, &mut out);
+        assert_recorded("MESSAGES", &out);
+        let mut parser = RequestParser::new(Limits::default());
+        parser.parse(&out).expect("a frame");
+        let decoded = MessageBatch::decode(parser.args(&out)).expect("a batch");
+        assert_eq!(format!("{decoded:?}"), format!("{batch:?}"));
+
+        let bytes = Acknowledgement { lease_version: 1, announced: 2 }.encode();
+        assert_recorded("answer to MESSAGES", &bytes);
+        assert_eq!(Acknowledgement::decode(&bytes).expect("an answer").encode(), bytes);
+    }
+}

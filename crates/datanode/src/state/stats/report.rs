@@ -406,6 +406,7 @@ mod tests {
     use annulet_resp::OwnedArgs;
 
     use super::*;
+    use crate::tests::recorded_frames::assert_recorded;
 
     #[test]
     fn a_report_survives_encoding_and_no_prefix_of_it_panics() {
@@ -421,10 +422,16 @@ mod tests {
         calls.read_keys.get_or_insert_default().add(b"k");
         calls.refused = Some(RefusedCall { command: "object|encoding", db: 3 });
         assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
-        let report =
-            CallReport { timing, nested: Some(Box::new(calls)).into(), ..CallReport::default() };
+        let report = CallReport {
+            timing,
+            is_rejected: true,
+            lookups: Lookups::new(3, 4),
+            blocked_micros: 5,
+            nested: Some(Box::new(calls)).into(),
+        };
         let mut out = BytesMut::from("+OK\r\n");
         report.append_to(&mut out);
+        assert_recorded("reply with a report", &out);
         let (reply, encoded) = CallReport::split(&out).unwrap();
         assert_eq!((reply, CallReport::decode(encoded)), (&b"+OK\r\n"[..], Some(report)));
         (0..encoded.len()).for_each(|length| drop(CallReport::decode(&encoded[..length])));

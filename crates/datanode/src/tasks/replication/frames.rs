@@ -98,3 +98,51 @@ impl AckFrame {
         Some(Self { offset, sent_ms, memory: [sharded, unsharded].map(MemoryPressure::decode) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use annulet_resp::OwnedArgs;
+
+    use super::*;
+    use crate::config::eviction_policy::EvictionPolicy;
+    use crate::peer::wire::parse_request;
+    use crate::tests::recorded_frames::assert_recorded;
+
+    /// Returns the frame that `write` encodes, and checks that it is the recorded frame with this name.
+    #[track_caller]
+    fn recorded(name: &str, write: impl FnOnce(&mut BytesMut)) -> OwnedArgs {
+        let mut out = BytesMut::new();
+        write(&mut out);
+        assert_recorded(name, &out);
+        parse_request(&out).expect("a frame")
+    }
+
+    #[test]
+    fn every_frame_reads_as_it_was_written() {
+        let records = RecordsFrame {
+            stream: 2,
+            offset: 3,
+            topology: 4,
+            sent_ms: 5,
+            has_pending_messages: true,
+            bytes: b"records",
+        };
+        let frame = recorded("RECORDS", |out| records.encode(out));
+        assert_eq!(RecordsFrame::decode(frame.as_args()), Some(records));
+
+        let policy = EvictionPolicy::VolatileTtl;
+        let full = MemoryPressure { excess_bytes: 3, policy, is_full: true, ..Default::default() };
+        let unwritable = MemoryPressure { is_spill_unwritable: true, ..Default::default() };
+        let ack = AckFrame { offset: 1, sent_ms: 2, memory: [full, unwritable] };
+        assert_eq!(AckFrame::decode(recorded("ACK", |out| ack.encode(out)).as_args()), Some(ack));
+        assert_recorded("policies of ACK", EvictionPolicy::names().as_bytes());
+
+        let tail = TailFrame { records: b"records" };
+        let frame = recorded("TAIL", |out| tail.encode(out));
+        assert_eq!(TailFrame::decode(frame.as_args()), Some(tail));
+
+        let lease = LeaseFrame { topology: 1, sent_ms: 2 };
+        let frame = recorded("LEASE", |out| lease.encode(out));
+        assert_eq!(LeaseFrame::decode(frame.as_args()), Some(lease));
+    }
+}

@@ -180,3 +180,13 @@ fn the_role_of_the_chart_names_all_parts() {
     let role = include_str!("../../../../../config/helm/annulet/templates/rbac.yaml");
     assert!(role.contains(&format!("until {PARTS_MAX} ")));
 }
+
+#[test]
+fn the_head_of_format_8_is_read_and_written_as_it_was_recorded() {
+    let recorded = concat!(
+        r#"{"format":8,"writer":"w","commits":1,"state":{"cluster_id":"c","generation":2,"version":3},"#,
+        r#""checkpoint":{"id":"i","bank":"a","parts":4},"groups_bytes":5}"#
+    );
+    let head: SecretHead = serde_json::from_str(recorded).expect("a head");
+    assert_eq!(serde_json::to_string(&head).expect("JSON"), recorded);
+}

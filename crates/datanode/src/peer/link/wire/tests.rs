@@ -4,8 +4,15 @@ use annulet_net::secret::{HandshakeError, Secret};
 use annulet_resp::{OwnedArgs, Progress, RequestParser, Version};
 use annulet_store::Db;
 
+use super::blocking::{BlockRequest, decode_outcome, encode_outcome};
+use super::dedup::{IdsHeader, decode_id};
 use super::forward::*;
 use super::*;
+use crate::durability::dedup::{RequestId, SendTime};
+use crate::exec::blocking::WaitOutcome;
+use crate::state::stall::Stall;
+use crate::state::stats::{CallReport, Completion};
+use crate::tests::recorded_frames::assert_recorded;
 
 fn reparsed(bytes: &[u8]) -> OwnedArgs {
     let mut parser = RequestParser::new(LIMITS);
@@ -20,12 +27,23 @@ fn every_frame_reads_as_it_was_written() {
     let mut out = BytesMut::new();
     let call = CallFrame { id: 3, name: "Scan", body: b"\xff\r\n" };
     call.encode(&mut out);
+    assert_recorded("CALL", &out);
     assert_eq!(CallFrame::decode(reparsed(&out).as_args()), Some(call));
 
+    for (name, is_last) in [("ANSWER more", false), ("ANSWER last", true)] {
+        let mut out = BytesMut::new();
+        let answer = AnswerFrame { id: 1, is_last, body: b"x" };
+        answer.encode(&mut out);
+        assert_recorded(name, &out);
+        assert_eq!(AnswerFrame::decode(reparsed(&out).as_args()), Some(answer));
+    }
+
     let mut out = BytesMut::new();
-    let answer = AnswerFrame { id: 1, is_last: false, body: b"x" };
-    answer.encode(&mut out);
-    assert_eq!(AnswerFrame::decode(reparsed(&out).as_args()), Some(answer));
+    let cause = Cause { kind: CauseKind::Replica, node: NodeId::new("a:1").expect("an id") };
+    let delay = DelayFrame { id: 1, millis: 2, cause };
+    delay.encode(&mut out);
+    assert_recorded("DELAY", &out);
+    assert_eq!(DelayFrame::decode(reparsed(&out).as_args()), Some(delay));
 
     let mut out = BytesMut::new();
     let node = NodeRef { id: NodeId::new("a:1").expect("an id"), inc: Incarnation(7) };
@@ -36,6 +54,12 @@ fn every_frame_reads_as_it_was_written() {
         purpose: LinkPurpose::Migration,
     };
     greeting.encode(&mut out);
+    assert_recorded("PEER", &out);
+    let purposes = {
+        use LinkPurpose::{Echo, Lease, Link, Migration, Replication};
+        [Link, Migration, Replication, Lease, Echo].map(LinkPurpose::as_bytes)
+    };
+    assert_recorded("purposes of PEER", &purposes.join(&b' '));
     assert_eq!(PeerGreeting::decode(reparsed(&out).as_args()), Some(greeting.clone()));
     let objection = |ours: &str, secret: Option<Secret>| {
         greeting
@@ -51,7 +75,7 @@ fn every_frame_reads_as_it_was_written() {
 #[test]
 fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let mut out = BytesMut::from("before");
-    let results = ResultWriter::begin(&mut out, 12, 7);
+    let results = ResultWriter::begin(&mut out, 12, 9);
     for (index, reply) in [(0, "+OK\r\n"), (3, "$-1\r\n")] {
         out.extend_from_slice(reply.as_bytes());
         results.set(&mut out, index, ForwardStatus::Reply { length: reply.len() });
@@ -60,7 +84,11 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     results.set(&mut out, 4, ForwardStatus::Malformed);
     results.set(&mut out, 5, ForwardStatus::Overloaded);
     results.set(&mut out, 6, ForwardStatus::NeedsCredit(512 << 20));
+    results.set(&mut out, 7, ForwardStatus::Again);
+    results.set(&mut out, 8, ForwardStatus::Stalled(Stall::Busy));
     let bytes = &out["before".len()..];
+    assert_recorded("RES", bytes);
+    assert_recorded("stalls of RES", Stall::ALL.map(Stall::name).join(" ").as_bytes());
     let Decoded::Frame { frame, length } = ForwardResponse::decode(bytes) else {
         panic!("no frame: {bytes:?}")
     };
@@ -81,6 +109,8 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
             ForwardResult::Malformed,
             ForwardResult::Overloaded,
             ForwardResult::NeedsCredit(512 << 20),
+            ForwardResult::Again,
+            ForwardResult::Stalled(Stall::Busy),
         ]
     );
 }
@@ -107,6 +137,7 @@ fn forward_request() -> (ForwardRequest<'static>, BytesMut) {
 #[test]
 fn forwarded_commands_are_decoded_only_when_their_frame_is_complete() {
     let (frame, mut bytes) = forward_request();
+    assert_recorded("FWD", &bytes);
     let length = bytes.len();
     for cut in 0..length {
         let decoded = ForwardRequest::decode(&bytes[..cut]);
@@ -127,4 +158,51 @@ fn a_frame_with_a_wrong_field_is_refused() {
         assert_eq!(ForwardRequest::decode(&bytes), Decoded::Malformed, "{offset}");
     }
     assert_eq!(ForwardRequest::decode(b"GET /"), Decoded::Malformed);
+}
+
+#[test]
+fn the_ids_of_forwarded_commands_tell_retries_from_first_attempts() {
+    let sent = SendTime { topology: 3, boot_ms: 4 };
+    let first_attempt = Some(SendTime { topology: 7, boot_ms: 8 });
+    let header = IdsHeader { client: 1, answered_below: 2, sent };
+    let ids = header.encode([5, 6].into_iter(), &[None, first_attempt]);
+    assert_recorded("ids of FWD", &ids);
+    assert_eq!(decode_id(&ids, 9, 0, 2).expect("an id").first_attempt, None);
+    let retry = decode_id(&ids, 9, 1, 2).expect("an id");
+    assert_eq!(retry.id, RequestId { origin: 9, client: 1, index: 6 });
+    assert_eq!((retry.answered_below, retry.sent, retry.first_attempt), (2, sent, first_attempt));
+    retry.encode_record(Some(b":1\r\n"), |parts| assert_recorded("annotation", &parts.concat()));
+}
+
+#[test]
+fn a_blocking_command_and_its_outcomes_read_as_they_were_written() {
+    let request = BlockRequest {
+        id: 1,
+        db: Db::unsharded(2).expect("a database"),
+        version: Version::Resp3,
+        since: (4, 5),
+        has_waited: true,
+        budget_ms: 6,
+        topology: 7,
+        reply_credit: 8,
+        request: b"BLPOP q 0\r\n",
+        ids: b"ids",
+        tracker_id: 9,
+    };
+    let mut out = BytesMut::new();
+    request.encode(&mut out);
+    assert_recorded("BLOCK", &out);
+    assert_eq!(BlockRequest::decode(reparsed(&out).as_args()), Some(request));
+
+    let report = CallReport { blocked_micros: 9, ..CallReport::default() };
+    for (name, outcome) in [
+        ("BLOCK has run", WaitOutcome::Reply(Completion { reply: b":1\r\n"[..].into(), report })),
+        ("BLOCK has not run", WaitOutcome::NotRun),
+        ("BLOCK needs credit", WaitOutcome::NeedsCredit(70_000)),
+        ("BLOCK is to be repeated", WaitOutcome::Again(OwnedArgs::from_iter(["BLPOP", "q", "1"]))),
+    ] {
+        let bytes = encode_outcome(&outcome);
+        assert_recorded(name, &bytes);
+        assert_eq!(encode_outcome(&decode_outcome(&bytes).expect("an outcome")), bytes);
+    }
 }

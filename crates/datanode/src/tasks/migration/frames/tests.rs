@@ -6,6 +6,7 @@ use bytes::Buf;
 
 use super::*;
 use crate::peer::wire::LIMITS;
+use crate::tests::recorded_frames::assert_recorded;
 
 const ATTEMPT: AttemptId = AttemptId { generation: Generation(3), number: 17 };
 
@@ -22,6 +23,15 @@ fn frames(mut bytes: BytesMut) -> Vec<OwnedArgs> {
         bytes.advance(length);
     }
     frames
+}
+
+/// Returns the frame that `write` encodes, and checks that it is the recorded frame with this name.
+#[track_caller]
+fn recorded(name: &str, write: impl FnOnce(&mut BytesMut)) -> OwnedArgs {
+    let mut out = BytesMut::new();
+    write(&mut out);
+    assert_recorded(name, &out);
+    frames(out).pop().expect("a frame")
 }
 
 fn written(write: impl FnOnce(&mut BytesMut)) -> OwnedArgs {
@@ -47,7 +57,9 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
         may_evict: false,
         offers,
     };
-    let frame = written(|out| learn.encode(out));
+    let frame = recorded("LEARN", |out| learn.encode(out));
+    let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
+    assert_recorded("kinds of LEARN", &kinds.map(kind_word).join(&b' '));
     assert_eq!(frame.as_args().len(), 6 + 2 * 3);
     assert_eq!(frame.as_args().at(6), b"4:1-2,9");
     assert_eq!(ImportOfferFrame::decode(frame.as_args()), Some(learn));
@@ -76,6 +88,8 @@ fn data_carries_parts_of_several_slots_and_its_buffer_is_used_again() {
     data.send(&mut out);
     data.part(slot(7), &mut digests[0], |out| out.push(b'!'));
     data.send(&mut out);
+    assert_recorded("DATA", &out);
+    assert_recorded("digest of DATA", digests[0].0.to_string().as_bytes());
     let frames = frames(out);
     assert_eq!(frames.len(), 2, "an empty one is not sent");
     let parts = |frame: &OwnedArgs| -> Vec<(u16, Vec<u8>)> {
@@ -95,19 +109,25 @@ fn data_carries_parts_of_several_slots_and_its_buffer_is_used_again() {
 #[test]
 fn answers_and_fin_read_as_they_were_written() {
     let fin = FinFrame { slot: slot(7), keys: 9, sequence: 12, digest: Digest(u64::MAX) };
-    let frame = written(|out| fin.encode(out));
+    let frame = recorded("FIN", |out| fin.encode(out));
     assert_eq!(FinFrame::decode(frame.as_args()), Some(fin));
     let frame = written(|out| FinFrame { sequence: SEQUENCE_MAX + 1, ..fin }.encode(out));
     assert_eq!(FinFrame::decode(frame.as_args()), None, "nobody could count on from there");
     let target = NodeRef { id: NodeId::new("a:1").expect("an id"), inc: Incarnation(5) };
     let promise = ImportReceipt { attempt: ATTEMPT, target, digest: 12 };
-    let ready = written(|out| encode_ready(&promise, out));
+    let ready = recorded("READY", |out| encode_ready(&promise, out));
     assert_eq!(TargetResponse::decode(ready.as_args()), Some(TargetResponse::Ready(promise)));
-    let marked = written(|out| encode_mark("MARKED", 4, out));
+    let copies = KeptCopies::from([(slot(7), CopyVersion { term: Epoch(8), sequence: 9 })]);
+    let learning = recorded("LEARNING", |out| encode_learning(&copies, out));
+    assert_eq!(TargetResponse::decode(learning.as_args()), Some(TargetResponse::Learning(copies)));
+    let watched = recorded("WATCHED", |out| encode_watched(slot(7), b"watchers", out));
+    assert_eq!(decode_watched(watched.as_args()), Some((slot(7), &b"watchers"[..])));
+    let marked = recorded("MARKED", |out| encode_mark("MARKED", 4, out));
     assert_eq!(TargetResponse::decode(marked.as_args()), Some(TargetResponse::Marked(4)));
-    for cause in [AbortCause::Other, AbortCause::TargetFull] {
+    for (name, cause) in [("REFUSED", AbortCause::Other), ("REFUSED full", AbortCause::TargetFull)]
+    {
         let refusal = ImportRefusal { cause, reason: "because".to_owned() };
-        let frame = written(|out| refusal.encode(out));
+        let frame = recorded(name, |out| refusal.encode(out));
         assert_eq!(TargetResponse::decode(frame.as_args()), Some(TargetResponse::Refused(refusal)));
     }
     for garbled in [&["LEARNING", "?"][..], &["READY"], &["REFUSED", "so", "?"], &["MARKED", "-"]] {
@@ -127,6 +147,7 @@ fn the_digest_of_a_batch_shows_every_difference_between_its_slots() {
     let one = fin(1);
     let two = fin(2);
     let right = digest(&[one, two]);
+    assert_recorded("digest of READY", right.0.to_string().as_bytes());
     let changed = [
         FinFrame { keys: 3, ..two },
         FinFrame { sequence: 6, ..two },

@@ -1,0 +1,59 @@
+//! Tests that this release still reads and writes the JSON of release 0.1.0: its control messages and its stored decisions.
+//!
+//! A recorded line must never change. A later release may add optional fields. Decision 0067 says how to make any other change.
+
+use serde_json::Value;
+
+use crate::coordinator::Decision;
+use crate::message::{ToNameNode, ToNode};
+
+/// Returns the verb and the body in each line of a recording.
+fn messages(recording: &str) -> impl Iterator<Item = (&str, &str)> {
+    recording.lines().map(|line| line.split_once(' ').expect("a verb and a body"))
+}
+
+/// Returns whether `written` has every field of `recorded`, with the same value.
+fn includes(written: &Value, recorded: &Value) -> bool {
+    match (written, recorded) {
+        (Value::Object(written), Value::Object(recorded)) => recorded
+            .iter()
+            .all(|(name, recorded)| written.get(name).is_some_and(|it| includes(it, recorded))),
+        (Value::Array(written), Value::Array(recorded)) => {
+            written.len() == recorded.len()
+                && written.iter().zip(recorded).all(|(it, recorded)| includes(it, recorded))
+        }
+        _ => written == recorded,
+    }
+}
+
+#[track_caller]
+fn assert_includes(written: &str, recorded: &str) {
+    let parse = |json| serde_json::from_str(json).expect("JSON");
+    assert!(includes(&parse(written), &parse(recorded)), "{recorded}\nhas become\n{written}");
+}
+
+#[test]
+fn recorded_messages_to_the_namenode_keep_all_their_fields() {
+    for (verb, body) in messages(include_str!("recorded_formats/to-namenode-25.txt")) {
+        let written = ToNameNode::decode(verb.as_bytes(), body.as_bytes()).expect(body).encode();
+        assert_eq!(written.0, verb);
+        assert_includes(&written.1, body);
+    }
+}
+
+#[test]
+fn recorded_messages_to_a_datanode_keep_all_their_fields() {
+    for (verb, body) in messages(include_str!("recorded_formats/to-datanode-25.txt")) {
+        let written = ToNode::decode(verb.as_bytes(), body.as_bytes()).expect(body).encode();
+        assert_eq!(written.0, verb);
+        assert_includes(&written.1, body);
+    }
+}
+
+#[test]
+fn recorded_decisions_keep_all_their_fields() {
+    for recorded in include_str!("recorded_formats/decisions-8.txt").lines() {
+        let decision: Decision = serde_json::from_str(recorded).expect(recorded);
+        assert_includes(&serde_json::to_string(&decision).expect("JSON"), recorded);
+    }
+}

@@ -1,0 +1,15 @@
+//! Compares frames with those that release 0.1.0 sends, which are recorded in `protocol-25.txt`.
+//!
+//! A test encodes a frame, passes it to [`assert_recorded`], and decodes it. That shows that both releases understand each other.
+//! A recorded line must never change. Decision 0067 says how to introduce a new version of the protocol.
+
+/// Each line has a name, a colon, a space, and the escaped bytes.
+const RECORDING: &str = include_str!("protocol-25.txt");
+
+/// Panics unless `bytes` are those that were recorded under this name.
+#[track_caller]
+pub(crate) fn assert_recorded(name: &str, bytes: &[u8]) {
+    let line = format!("{name}: {}", bytes.escape_ascii());
+    let recorded = RECORDING.lines().find(|it| it.starts_with(&format!("{name}: ")));
+    assert_eq!(Some(&*line), recorded, "the protocol is frozen; see docs/decisions/0067");
+}
