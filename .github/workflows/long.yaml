@@ -42,6 +42,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The upgrade tests build the previous release from the history.
+          fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       # scripts/test installs the other programs that it needs. It leaves out those for containers, since containerd starts a service.
       - run: |

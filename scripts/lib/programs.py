@@ -19,8 +19,8 @@ PACKAGES = {"valkey": "valkey-server=9.1.0", "redis": "redis-server=8.8.0"}
 # The versions whose replies the checks know.
 VERSIONS = {"valkey": "9", "redis": "8", "redis7": "7.0"}
 # The commit that this one has to work beside (docs/decisions/0067). Each release moves it to its own tag.
-# It is None until the first release. Upgrades then start from the current build.
-PREVIOUS_RELEASE = None
+# Until the first release, it is the commit at which the protocol and the formats were frozen.
+PREVIOUS_RELEASE = "e2320bd9"
 
 
 def add_annulet_option(parser):
@@ -36,18 +36,11 @@ def annulet(path):
 
 
 def add_previous_option(parser):
-    default = f"{PREVIOUS_RELEASE} is built once" if PREVIOUS_RELEASE else "the current binary, since nothing has been released"
-    parser.add_argument("--previous", metavar="PATH", help=f"the binary to upgrade from (default: {default})")
+    parser.add_argument("--previous", metavar="PATH", help=f"the binary to upgrade from (default: {PREVIOUS_RELEASE} is built once)")
 
 
-def previous_release(path, current):
-    """The absolute path of the binary that the option --previous names; without one, of a build of `PREVIOUS_RELEASE`.
-
-    Until the first release, the default is the binary `current`.
-    """
-    if not path and not PREVIOUS_RELEASE:
-        print("nothing has been released, so the upgrade starts from the current build", file=sys.stderr)
-        return current
+def previous_release(path):
+    """The absolute path of the binary that the option --previous names; without one, of a build of `PREVIOUS_RELEASE`."""
     binary = DOWNLOADS / f"annulet-{PREVIOUS_RELEASE}" / "bin" / "annulet"
     if not path and not binary.exists():
         print(f"building annulet {PREVIOUS_RELEASE} (it takes some minutes)", file=sys.stderr)
