@@ -124,17 +124,20 @@ impl Memory {
         let volatile_only = rule.volatile_only && !mutant::is(Mutant::M39);
         let rule =
             EvictionRule { volatile_only, skips_spilled: spill::is_unwritable(self), ..rule };
-        if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
-            return false;
-        }
         // Waits for short commands only, which never take the evictor's lock while they hold a slot.
         let lock = |slot| self.slots.lock(slot).filter(|guard| guard.companion().may_write());
         let mut evictor = eviction.evictor.lock();
+        // Checked under the lock, so that the caller also sees `has_skipped` of the round that has caused the back-off.
+        if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
+            return false;
+        }
         let _pending = self.mark_evictions_pending();
         let round = self.select_and_evict(&mut evictor, rule, bytes, lock);
         // To find nothing takes long: all slots are examined.
-        let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
-        eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
+        if round.is_exhausted {
+            let until_ms = clock::boot_millis() + INTERVAL.as_millis() as u64;
+            eviction.backoff_until_ms.store(until_ms, Relaxed);
+        }
         eviction.has_skipped.store(round.has_skipped, Relaxed);
         let leased_until_ms = if round.are_all_pinned {
             clock::boot_millis() + READ_LEASE_GRACE_PERIOD_MS
@@ -181,5 +184,26 @@ impl Memory {
         stats::add(&self.evicted_bytes, round.bytes);
         self.pubsub.publish_evicted(round.garbage.evicted());
         free_here(vec![round.garbage]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::tests::member::Member;
+
+    /// Even a back-off that ends at once would give `-OOM` to a write on another thread that has read the clock a moment earlier.
+    #[tokio::test]
+    async fn a_round_that_has_found_keys_causes_no_back_off() {
+        let member = Member::serving(1, Config { maxmemory: "8mb".into(), ..Config::default() });
+        let memory = &member.node.memory;
+        let db = Db::default();
+        for key in 0..100 {
+            let mut guard = memory.slots.keyspace().lock(db.slot_of(&[key]));
+            guard.entries().put(UnixMillis(1), db, &[key], &vec![0; 100_000], None);
+        }
+        assert!(memory.evict_to_fit(db, None));
+        assert_eq!(memory.evictions[DbKind::Sharded as usize].backoff_until_ms.load(Relaxed), 0);
     }
 }
