@@ -140,7 +140,7 @@ def run(processes, annulet, queues, options):
         shutil.rmtree(logs, ignore_errors=True)
         logs.mkdir(parents=True)
         for number, process in enumerate(cluster.processes):
-            shutil.copy(process.log, logs / f"{number:02}-{process.args[1] if process.args[0] == annulet else 'etcd'}.log")
+            shutil.copy(process.log, logs / f"{number:02}-{process.args[1] if process.args[0] == str(annulet) else 'etcd'}.log")
 
 
 def _soak(processes, cluster, queues, options):

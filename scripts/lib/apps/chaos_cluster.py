@@ -4,6 +4,7 @@ import secrets
 import shutil
 import ssl
 
+from .. import Failed
 from ..processes import free_port
 from ..resp import Connection
 from ..servers import CLUSTER_OFFSET, Cluster, create_certificates, free_node_ports, start_etcd
@@ -49,7 +50,13 @@ class ChaosCluster(Cluster):
         self.client("admin").query("ACL", "SETUSER", "default", "off")
 
     def admin(self, *words):
-        return super().admin(*words, *self._admin_flags)
+        """Runs a query. It is repeated once if the leading NameNode steps down meanwhile, as it may after etcd was paused."""
+        try:
+            return super().admin(*words, *self._admin_flags)
+        except Failed as error:
+            if "the server closed the connection" not in str(error):
+                raise
+            return super().admin(*words, *self._admin_flags)
 
     def status(self):
         """The document of `annulet status --json`."""
