@@ -148,9 +148,9 @@ struct EvictionState {
     evictor: Mutex<Evictor>,
     /// No key to evict is looked for until this boot time in milliseconds, since there was none just before.
     backoff_until_ms: AtomicU64,
-    /// Whether the latest round has skipped a busy or migrating slot.
+    /// Whether the latest round that found no key has skipped a busy or migrating slot.
     has_skipped: AtomicBool,
-    /// If the latest round has found only keys with read leases, this is the boot time in milliseconds by which those leases end.
+    /// If that round has met only keys with read leases, this is the boot time in milliseconds by which those leases end.
     leased_until_ms: AtomicU64,
 }
 

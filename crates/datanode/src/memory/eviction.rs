@@ -133,18 +133,16 @@ impl Memory {
         }
         let _pending = self.mark_evictions_pending();
         let round = self.select_and_evict(&mut evictor, rule, bytes, lock);
-        // To find nothing takes long: all slots are examined.
+        // A successful round stores nothing, because a write on another thread may be about to read why its own round has failed.
         if round.is_exhausted {
-            let until_ms = clock::boot_millis() + INTERVAL.as_millis() as u64;
-            eviction.backoff_until_ms.store(until_ms, Relaxed);
+            let now_ms = clock::boot_millis();
+            // To find nothing takes long: all slots are examined.
+            eviction.backoff_until_ms.store(now_ms + INTERVAL.as_millis() as u64, Relaxed);
+            eviction.has_skipped.store(round.has_skipped, Relaxed);
+            let leased_until_ms =
+                if round.are_all_pinned { now_ms + READ_LEASE_GRACE_PERIOD_MS } else { 0 };
+            eviction.leased_until_ms.store(leased_until_ms, Relaxed);
         }
-        eviction.has_skipped.store(round.has_skipped, Relaxed);
-        let leased_until_ms = if round.are_all_pinned {
-            clock::boot_millis() + READ_LEASE_GRACE_PERIOD_MS
-        } else {
-            0
-        };
-        eviction.leased_until_ms.store(leased_until_ms, Relaxed);
         drop(evictor);
         let is_exhausted = round.is_exhausted;
         self.dispose_of_evicted(round);
@@ -191,19 +189,24 @@ impl Memory {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::tests::member::Member;
+    use crate::tests::member::{Member, decision};
 
-    /// Even a back-off that ends at once would give `-OOM` to a write on another thread that has read the clock a moment earlier.
+    /// A write on another thread decides by this state whether it gets `-OOM`, and may read the state at any later time.
     #[tokio::test]
-    async fn a_round_that_has_found_keys_causes_no_back_off() {
-        let member = Member::serving(1, Config { maxmemory: "8mb".into(), ..Config::default() });
+    async fn a_round_that_has_found_keys_leaves_the_state_of_the_last_failed_round() {
+        let config = Config { maxmemory: "8mb".into(), ..Config::default() };
+        let (member, _peer) = Member::new(1, config);
+        member.configure(&[&member], &decision(&Slot::all().collect(), 1, Some(&member), &[]));
         let memory = &member.node.memory;
         let db = Db::default();
         for key in 0..100 {
             let mut guard = memory.slots.keyspace().lock(db.slot_of(&[key]));
             guard.entries().put(UnixMillis(1), db, &[key], &vec![0; 100_000], None);
         }
-        assert!(memory.evict_to_fit(db, None));
-        assert_eq!(memory.evictions[DbKind::Sharded as usize].backoff_until_ms.load(Relaxed), 0);
+        let eviction = &memory.evictions[DbKind::Sharded as usize];
+        eviction.has_skipped.store(true, Relaxed);
+        assert!(memory.evict(MemoryUsage::for_eviction(memory), memory.max()));
+        assert_eq!(eviction.backoff_until_ms.load(Relaxed), 0);
+        assert!(eviction.has_skipped.load(Relaxed));
     }
 }
