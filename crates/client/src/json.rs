@@ -20,13 +20,14 @@ use crate::{Client, Error};
 pub struct Json<T>(pub T);
 
 impl<T: Serialize> Json<T> {
-    /// Returns the value as JSON.
+    /// Returns the value as JSON. The value is serialized a second time if the JSON contains `null`.
     ///
     /// # Errors
     /// [`Error::Encode`] when JSON cannot represent the value, such as NaN, infinity, or a map whose keys are structs.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let failed = |error: serde_json::Error| Error::Encode { reason: error.to_string() };
         let json = serde_json::to_vec(&self.0).map_err(failed)?;
+        // A float that is infinite or NaN has become `null`, so other JSON needs no check.
         if json.windows(4).any(|word| word == b"null") {
             self.0.serialize(FiniteCheck).map_err(failed)?;
         }
