@@ -6,6 +6,8 @@ use serde_json::Value;
 
 use crate::coordinator::Decision;
 use crate::message::{ToNameNode, ToNode};
+use crate::settings::Settings;
+use crate::sharding::Sharding;
 
 /// Returns the verb and the body in each line of a recording.
 fn messages(recording: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -55,5 +57,20 @@ fn recorded_decisions_keep_all_their_fields() {
     for recorded in include_str!("recorded_formats/decisions-8.txt").lines() {
         let decision: Decision = serde_json::from_str(recorded).expect(recorded);
         assert_includes(&serde_json::to_string(&decision).expect("JSON"), recorded);
+    }
+}
+
+#[test]
+fn the_recorded_settings_of_a_mode_switch_keep_their_meaning() {
+    for phase in ["measuring", "copying", "pausing", "closed"] {
+        let recorded = format!(r#"{{"db":3,"attempt":7,"phase":"{phase}","copies":true}}"#);
+        let values = [("mode-switch", &*recorded), ("switched-databases", "8")];
+        let mut settings = Settings::default();
+        settings
+            .set(values.map(|(name, value)| (name.into(), value.into())).into(), 1)
+            .expect("settings");
+        let sharding = Sharding::of(&settings);
+        assert_includes(&serde_json::to_string(&sharding.switch).expect("JSON"), &recorded);
+        assert_eq!(sharding.switched, 1 << 3);
     }
 }

@@ -290,3 +290,25 @@ pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
     );
     lines.join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The proofs were computed with Python's `hmac`. They must never change (docs/decisions/0067).
+    #[test]
+    fn a_machine_of_the_first_release_is_understood() {
+        let secret = Secret::new("0123456789abcdef").expect("a secret");
+        assert_eq!(
+            request_proofs(&secret, "7"),
+            ["753dbfe5aa563993399d6b0d906bdbf8e01aebd0780b1d592330c27cf672f5b7"]
+        );
+        let answer = r#"{
+            "data": {"has_keys": true, "has_etcd": false, "etcd_id": "e1", "abandoned_etcd_ids": ["e0"]},
+            "problems": ["p"],
+            "proofs": ["993a13e8849771f3d7407f3e3b525487265e3324af00b367d1315ac61766c8ec"]
+        }"#;
+        let state: MachineState = serde_json::from_str(answer).expect("an answer");
+        assert_eq!(answer_proofs(&secret, "a", &state, "7"), state.proofs);
+    }
+}

@@ -98,7 +98,9 @@ fn a_cluster_starts_from_the_data_directories_of_the_first_release() {
     assert_eq!(call(&mut client, "FCALL answer 1 key"), Value::Integer(42));
     assert_eq!(call(&mut client, "CONFIG GET timeout").items()[1], Value::bulk("900"));
     call(&mut client, "AUTH app password");
-    assert!(client.call(&["SET", "app:key", "value"]).is_error(), "the user may only read");
+    call(&mut client, "GET app:key");
+    let refused = client.call(&["SET", "app:key", "value"]);
+    assert!(matches!(&refused, Value::Error(text) if text.starts_with("NOPERM")), "{refused:?}");
 }
 
 /// Shows how the archive was made. It writes a new one, so run it only to record a further format under another name.

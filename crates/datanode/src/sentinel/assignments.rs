@@ -124,6 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_setting_of_the_first_release_is_read_and_written() {
+        let recorded = "10.0.0.1 ab\n::1 cd 15\n";
+        assert_eq!(Assignments::decode(recorded).encode(), recorded);
+    }
+
+    #[test]
     fn a_full_table_fits_its_setting_and_forgets_the_oldest_assignments() {
         let group = |number: usize| ClientGroup {
             address: Ipv6Addr::from_bits(u128::MAX - number as u128).into(),

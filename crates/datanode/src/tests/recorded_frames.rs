@@ -1,7 +1,8 @@
 //! Compares frames with those that release 0.1.0 sends, which are recorded in `protocol-25.txt`.
 //!
 //! A test encodes a frame, passes it to [`assert_recorded`], and decodes it. That shows that both releases understand each other.
-//! A recorded line must never change. Decision 0067 says how to introduce a new version of the protocol.
+//! The recorded bytes must never change; only the names of Rust fields and variants in a line may follow a renaming.
+//! Decision 0067 says how to introduce a new version of the protocol.
 
 /// Each line has a name, a colon, a space, and the escaped bytes.
 const RECORDING: &str = include_str!("protocol-25.txt");

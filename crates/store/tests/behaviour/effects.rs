@@ -1,6 +1,6 @@
 //! The encoding of effects.
 
-use annulet_store::{Db, Effect, UnixMillis};
+use annulet_store::{Db, Effect, UnixMillis, WatchToken};
 use proptest::prelude::*;
 
 use crate::{contents, db, key, keyspace, slot};
@@ -149,4 +149,50 @@ fn a_key_of_another_slot_is_refused_where_it_stands() {
     let mut guard = keyspace.lock(slot());
     let error = guard.entries().apply(&bytes, UnixMillis(0)).unwrap_err();
     assert_eq!((error.offset, contents(&guard.entries()).len()), (offset, 1));
+}
+
+/// These bytes must never change (docs/decisions/0067).
+#[test]
+fn effects_have_the_bytes_of_the_first_release() {
+    let db = db(1);
+    let key = b"k";
+    let at = UnixMillis(9);
+    let source_db = Db::unsharded(2).unwrap();
+    let recorded: [(Effect<'_>, &[u8]); 13] = [
+        (Effect::Put { db, key, value: b"v", expires_at: None }, b"\x01\x01\x01k\x01v"),
+        (
+            Effect::Put { db, key, value: b"v", expires_at: Some(at) },
+            b"\x02\x01\x09\0\0\0\0\0\0\0\x01k\x01v",
+        ),
+        (Effect::Append { db, key, suffix: b"v" }, b"\x03\x01\x01k\x01v"),
+        (Effect::Delete { db, key }, b"\x04\x01\x01k"),
+        (Effect::Expire { db, key, at }, b"\x05\x01\x09\0\0\0\0\0\0\0\x01k"),
+        (Effect::Persist { db, key }, b"\x06\x01\x01k"),
+        (Effect::Flush { db: Some(db) }, b"\x07\x01"),
+        (Effect::Flush { db: None }, b"\x07\xff"),
+        (Effect::WriteAt { db, key, offset: 300, part: b"v" }, b"\x08\x01\x01k\xac\x02\x01v"),
+        (Effect::Reserve { db, key, length: 300 }, b"\x09\x01\x01k\xac\x02"),
+        (Effect::Copy { db, key, source_db, source: b"s" }, b"\x0a\x01\x01k\x12\x01s"),
+        (Effect::Touch { db, key, statistics: 9 }, b"\x0b\x01\x01k\x09\0\0\0"),
+        (Effect::Access { statistics: 9 }, b"\x0f\x09\0\0\0"),
+    ];
+    for (effect, bytes) in recorded {
+        let mut encoded = Vec::new();
+        effect.encode(&mut encoded);
+        assert_eq!(encoded, bytes, "{effect:?}");
+        assert_eq!(Vec::from_iter(Effect::decode(bytes)), [Ok(effect)]);
+    }
+}
+
+#[test]
+fn watchers_have_the_bytes_of_the_first_release() {
+    let token = b"\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x01";
+    assert_eq!(WatchToken::decode(token), Some(WatchToken { node: 2, number: 3, is_strict: true }));
+    let recorded = [&b"\x01\x01\0\0\0k"[..], token].concat();
+    let keyspace = keyspace();
+    let mut guard = keyspace.lock(db(1).slot_of(b"k"));
+    guard.entries().import_watchers(&recorded).unwrap();
+    let mut exported = Vec::new();
+    guard.entries().export_watchers(&mut exported);
+    assert_eq!(exported, recorded);
 }

@@ -117,3 +117,18 @@ impl PauseState {
         generation
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_setting_of_the_first_release_is_read_and_written() {
+        let stored = StoredPause::decode("2 1000 1 0");
+        assert_eq!(
+            (stored.unpauses, stored.pause.until_ms, stored.pause.includes_reads),
+            (2, 1000, true)
+        );
+        assert_eq!(stored.encode(), "2 1000 1 0");
+    }
+}

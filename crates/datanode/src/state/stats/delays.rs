@@ -234,6 +234,12 @@ impl Delays {
 mod tests {
     use super::CauseKind::{Disk, Migration, Node, Replica};
     use super::*;
+    use crate::tests::recorded_frames::assert_recorded;
+
+    #[test]
+    fn the_causes_are_those_that_the_first_release_understands() {
+        assert_recorded("causes of DELAY", CauseKind::NAMES.map(|it| it.1).join(" ").as_bytes());
+    }
 
     fn id(name: &str) -> NodeId {
         NodeId::new(name).unwrap()
