@@ -20,10 +20,12 @@ fn used_memory_changes_only_at_the_check_in_or_the_revocation() {
     drop(guard);
     let before = owned.entries().used_bytes();
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let writer = scope.spawn(|| {
             (0..10_000).for_each(|number| owned.entries().put(DAWN, db, &key(number), b"v", None));
             owned.entries().remove(DAWN, db, b"large");
         });
+        // ThreadSanitizer sees an explicit join, but not the wait at the end of a scope.
+        writer.join().unwrap();
     });
     assert!(lock().is_checked_out());
     assert_eq!(used(), [before; 2]);
