@@ -243,10 +243,8 @@ impl Acknowledgement {
 
 #[cfg(test)]
 mod tests {
-    use annulet_resp::{Limits, RequestParser};
-
     use super::*;
-    use crate::tests::recorded_frames::assert_recorded;
+    use crate::tests::recorded_frames::{assert_recorded, recorded};
 
     #[test]
     fn a_batch_with_every_kind_of_record_reads_as_it_was_written() {
@@ -273,12 +271,8 @@ mod tests {
             changes: changes.into_iter().chain(KINDS.map(count)).collect(),
             messages: AUDIENCES.map(message).into(),
         };
-        let mut out = BytesMut::new();
-        batch.encode(9, &mut out);
-        assert_recorded("MESSAGES", &out);
-        let mut parser = RequestParser::new(Limits::default());
-        parser.parse(&out).expect("a frame");
-        let decoded = MessageBatch::decode(parser.args(&out)).expect("a batch");
+        let frame = recorded("MESSAGES", |out| batch.encode(9, out));
+        let decoded = MessageBatch::decode(frame.as_args()).expect("a batch");
         assert_eq!(format!("{decoded:?}"), format!("{batch:?}"));
 
         let bytes = Acknowledgement { lease_version: 1, announced: 2 }.encode();

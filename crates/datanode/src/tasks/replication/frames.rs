@@ -101,21 +101,9 @@ impl AckFrame {
 
 #[cfg(test)]
 mod tests {
-    use annulet_resp::OwnedArgs;
-
     use super::*;
     use crate::config::eviction_policy::EvictionPolicy;
-    use crate::peer::wire::parse_request;
-    use crate::tests::recorded_frames::assert_recorded;
-
-    /// Returns the frame that `write` encodes, and checks that it is the recorded frame with this name.
-    #[track_caller]
-    fn recorded(name: &str, write: impl FnOnce(&mut BytesMut)) -> OwnedArgs {
-        let mut out = BytesMut::new();
-        write(&mut out);
-        assert_recorded(name, &out);
-        parse_request(&out).expect("a frame")
-    }
+    use crate::tests::recorded_frames::{assert_recorded, recorded};
 
     #[test]
     fn every_frame_reads_as_it_was_written() {

@@ -6,7 +6,7 @@ use bytes::Buf;
 
 use super::*;
 use crate::peer::wire::LIMITS;
-use crate::tests::recorded_frames::assert_recorded;
+use crate::tests::recorded_frames::{assert_recorded, recorded};
 
 const ATTEMPT: AttemptId = AttemptId { generation: Generation(3), number: 17 };
 
@@ -23,15 +23,6 @@ fn frames(mut bytes: BytesMut) -> Vec<OwnedArgs> {
         bytes.advance(length);
     }
     frames
-}
-
-/// Returns the frame that `write` encodes, and checks that it is the recorded frame with this name.
-#[track_caller]
-fn recorded(name: &str, write: impl FnOnce(&mut BytesMut)) -> OwnedArgs {
-    let mut out = BytesMut::new();
-    write(&mut out);
-    assert_recorded(name, &out);
-    frames(out).pop().expect("a frame")
 }
 
 fn written(write: impl FnOnce(&mut BytesMut)) -> OwnedArgs {
