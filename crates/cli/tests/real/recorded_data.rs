@@ -14,7 +14,8 @@ use crate::support::process::Process;
 use crate::support::{Client, Value, wait};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real/recorded_data/0.1.0.tar.gz");
-/// Commands that cause every kind of change of every type of value. `LONG` stands for a string that is stored in several chunks.
+/// Commands that create and change values of every type. `LONG` stands for a string that is stored in several chunks.
+/// The other tests of persistence have their own commands, because those may change and these may not.
 const WRITES: &str = include_str!("recorded_data/0.1.0.txt");
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)";
 
