@@ -383,3 +383,19 @@ fn a_surplus_replica_stays_only_while_the_owner_is_suspected() {
     world.settle();
     world.assert_replicated(&THREE, 0);
 }
+
+#[test]
+fn a_surplus_replica_stays_while_the_owner_cannot_serve() {
+    let mut world = TestCluster::replicated(&THREE, 2);
+    world.hold_after(0);
+    let slots = world.owned("a");
+    world.disconnect("a");
+    change(&mut world, "b", &[("replicas", "1")]);
+    // One tick finds both that the owner answers again and that its disk hangs.
+    world.process("a").load.health.disk_stall_ms = 60_000;
+    world.connect("a");
+    world.heartbeats();
+    world.step(Event::Tick);
+    assert!(world.owned("a").is_empty());
+    assert!(slots.iter().all(|slot| world.stored.slots[slot].holders().count() == 2));
+}
