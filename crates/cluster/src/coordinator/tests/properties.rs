@@ -268,6 +268,26 @@ proptest! {
     }
 }
 
+#[test]
+fn a_drain_without_room_is_cancelled_before_any_slot_moves() {
+    let nodes = [(2, 1000), (0, 200), (2, 262), (1, 1165), (0, 1000)];
+    let nodes = nodes.map(|(zone, limit_mib)| NodeFacts { weight: 100, zone, limit_mib }).into();
+    let mut cluster = RandomCluster::new(ClusterFacts {
+        nodes,
+        founders: 4,
+        replicas: 1,
+        spread_mib: 592,
+        database_mib: BTreeMap::new(),
+    });
+    cluster.world.hold_after(0);
+    cluster.world.drain("a", false).unwrap();
+    while cluster.world.state("a") == Some(MemberState::Draining) {
+        assert!(cluster.world.withheld.is_empty(), "{:#?}", cluster.world.notes);
+        cluster.world.run(HEARTBEAT_MS);
+    }
+    assert!(cluster.world.has_note("the drain of a is cancelled"));
+}
+
 impl TestCluster {
     /// Checks that a decision removes a good copy only if the slot keeps as many as `replicas` and the nodes with a share allow.
     pub(super) fn check_removed_copies(&self, before: &SlotRecord, after: &SlotRecord) {
