@@ -113,7 +113,6 @@ impl RandomCluster {
 
     /// Makes a new plan, as an unrelated event could at any time.
     fn replan(&mut self) {
-        self.report_sizes();
         self.world.leader().invalidate_plan();
         self.world.step(Event::Tick);
     }
@@ -193,6 +192,8 @@ proptest! {
             apply(&mut cluster.world, event);
             cluster.report_sizes();
             cluster.world.run(HEARTBEAT_MS);
+            // A heartbeat can bring a new fact, such as a corrected clock, so it has to arrive before the cluster is judged.
+            cluster.report_sizes();
             // An absence ends with the tick after its last migration.
             cluster.world.step(Event::Tick);
             if cluster.world.coordinator.looks_settled() {
@@ -212,6 +213,7 @@ proptest! {
         let mut owners: Vec<_> = cluster.holders().into_iter().map(|it| it[..1].to_vec()).collect();
         apply(&mut cluster.world, &change);
         while cluster.commit_one() {
+            cluster.report_sizes();
             cluster.replan();
             for (slot, (former, holders)) in owners.iter_mut().zip(cluster.holders()).enumerate() {
                 if former.last() != holders.first() {
