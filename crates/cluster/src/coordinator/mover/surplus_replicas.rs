@@ -7,7 +7,7 @@ use annulet_ring::{NodeRef, Slot, SlotSet};
 use crate::coordinator::api::SlotRecord;
 use crate::coordinator::state::{Leader, Member};
 
-/// Removes surplus replicas. Slots that migrate now, or whose owner cannot serve, are left to [`resume_trimming`].
+/// Removes surplus replicas. Slots that migrate now, or whose other copies are in doubt, are left to [`resume_trimming`].
 pub(super) fn trim_replicas(leader: &mut Leader<'_>) {
     let moving = leader.migrations.moving_slots();
     let has_surplus = |&slot: &Slot| {
@@ -17,17 +17,16 @@ pub(super) fn trim_replicas(leader: &mut Leader<'_>) {
     leader.migrations.is_trimming_deferred = false;
     for slot in slots.iter() {
         let mut record = leader.cluster.slots.get(slot).clone();
-        let owner = record.owner.as_ref().and_then(|it| leader.cluster.members.get(&it.id));
-        // Without an owner that serves, the replicas may be the only copies that are left.
-        let is_owner_up = owner.is_some_and(|it| {
-            it.is_reachable() && !it.info.is_restarting && !it.health.fails_requests()
-        });
-        if moving.contains(slot) || !is_owner_up {
-            leader.migrations.is_trimming_deferred = true;
-            continue;
-        }
         remove_surplus_replicas(leader, slot, &mut record);
-        if record != *leader.cluster.slots.get(slot) {
+        // If a copy that stays is about to fail, the slot needs the surplus one. A full disk does not count, because fewer replicas free it.
+        let is_up = |node: &NodeRef| {
+            leader.cluster.members.get(&node.id).is_some_and(|it| {
+                it.is_reachable() && !it.info.is_restarting && !it.health.has_outage()
+            })
+        };
+        if moving.contains(slot) || record.owner.is_none() || !record.holders().all(is_up) {
+            leader.migrations.is_trimming_deferred = true;
+        } else if record != *leader.cluster.slots.get(slot) {
             leader.decide(slot, record);
         }
     }

@@ -385,17 +385,25 @@ fn a_surplus_replica_stays_only_while_the_owner_is_suspected() {
 }
 
 #[test]
-fn a_surplus_replica_stays_while_the_owner_cannot_serve() {
+fn a_surplus_replica_stays_while_another_copy_is_in_doubt() {
     let mut world = TestCluster::replicated(&THREE, 2);
     world.hold_after(0);
-    let slots = world.owned("a");
     world.disconnect("a");
     change(&mut world, "b", &[("replicas", "1")]);
-    // One tick finds both that the owner answers again and that its disk hangs.
+    // One tick finds both that the node answers again and that its disk hangs.
     world.process("a").load.health.disk_stall_ms = 60_000;
     world.connect("a");
     world.heartbeats();
     world.step(Event::Tick);
     assert!(world.owned("a").is_empty());
-    assert!(slots.iter().all(|slot| world.stored.slots[slot].holders().count() == 2));
+    assert!(world.stored.slots.iter().all(|record| record.holders().count() == 2));
+}
+
+#[test]
+fn replicas_can_be_lowered_to_free_full_disks() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    THREE.iter().for_each(|name| world.process(name).load.health.disk_failure_ms = 60_000);
+    world.run(1000);
+    change(&mut world, "b", &[("replicas", "0")]);
+    assert!(world.stored.slots.iter().all(|record| record.replicas.is_empty()));
 }
