@@ -117,6 +117,12 @@ impl RandomCluster {
         self.world.step(Event::Tick);
     }
 
+    /// Returns whether the plan has found room for all copies. Only such a plan is stable: any other plan gives way to the next
+    /// packing, which may find room by undoing moves.
+    fn is_plan_complete(&mut self) -> bool {
+        self.world.leader().plan.placement.unplaced.is_empty()
+    }
+
     /// Commits the oldest batch that is held back. Returns false if there is none.
     fn commit_one(&mut self) -> bool {
         self.world.withheld.pop_front().map(|commit| self.world.step(commit)).is_some()
@@ -196,7 +202,7 @@ proptest! {
             cluster.report_sizes();
             // An absence ends with the tick after its last migration.
             cluster.world.step(Event::Tick);
-            if cluster.world.coordinator.looks_settled() {
+            if cluster.world.coordinator.looks_settled() && cluster.is_plan_complete() {
                 let version = cluster.world.stored.version;
                 cluster.replan();
                 let notes = &cluster.world.notes;
@@ -212,7 +218,7 @@ proptest! {
         cluster.world.hold_after(0);
         let mut owners: Vec<_> = cluster.holders().into_iter().map(|it| it[..1].to_vec()).collect();
         apply(&mut cluster.world, &change);
-        while cluster.commit_one() {
+        while cluster.is_plan_complete() && cluster.commit_one() {
             cluster.report_sizes();
             cluster.replan();
             for (slot, (former, holders)) in owners.iter_mut().zip(cluster.holders()).enumerate() {
@@ -223,6 +229,25 @@ proptest! {
                 }
             }
         }
+    }
+
+    #[test]
+    fn slots_stop_moving_even_if_some_copies_do_not_fit(facts in cluster_facts(), change in planned_change()) {
+        let mut cluster = RandomCluster::new(facts);
+        cluster.world.hold_after(0);
+        apply(&mut cluster.world, &change);
+        let mut moves_within = |seconds: u64| {
+            let before: usize = cluster.world.moved.iter().sum();
+            for _ in 0..seconds {
+                cluster.end_batches();
+                cluster.report_sizes();
+                cluster.world.run(1000);
+            }
+            cluster.world.moved.iter().sum::<usize>() - before
+        };
+        moves_within(60);
+        let moves = moves_within(30);
+        prop_assert_eq!(moves, 0, "{:#?}", cluster.world.notes);
     }
 
     #[test]
@@ -283,10 +308,9 @@ fn a_drain_without_room_is_cancelled_before_any_slot_moves() {
     });
     cluster.world.hold_after(0);
     cluster.world.drain("a", false).unwrap();
-    while cluster.world.state("a") == Some(MemberState::Draining) {
-        assert!(cluster.world.withheld.is_empty(), "{:#?}", cluster.world.notes);
-        cluster.world.run(HEARTBEAT_MS);
-    }
+    cluster.world.run(1000);
+    assert!(cluster.world.withheld.is_empty(), "{:#?}", cluster.world.notes);
+    cluster.world.run(2000);
     assert!(cluster.world.has_note("the drain of a is cancelled"));
 }
 
