@@ -4,7 +4,7 @@ use annulet_ring::{NodeId, SlotSet};
 
 use super::demotion::end_demotion_for_drain;
 use crate::coordinator::api::{AdminError, DepartedNode};
-use crate::coordinator::state::{BootstrapState, Cluster, Leader, Member, Migrations, Placement};
+use crate::coordinator::state::{BootstrapState, Cluster, Leader, Member, Migrations};
 use crate::message::{MemberState, ToNode};
 
 /// A change of a node's keys shows in its heartbeats within this many milliseconds.
@@ -130,18 +130,12 @@ pub(super) fn cancel_drains_without_target(cluster: &mut Cluster) {
     }
 }
 
-/// Cancels a drain for which the plan has found no room, before its slots move. Returns whether there was one. A node that is stopping
-/// would lose its keys, so it goes on trying.
+/// Cancels a drain for which the plan has found no room, before its slots move. Returns whether there was one.
 ///
 /// The sizes in heartbeats may be outdated. So the drain first waits, and is cancelled only if a later plan finds no room either.
 pub(super) fn cancel_drain_without_room(leader: &mut Leader<'_>, now_ms: u64) -> bool {
     let Leader { cluster, plan, timers, .. } = leader;
-    let Placement { unplaced, missing_bytes, .. } = &plan.placement;
-    let lacks_room = |id: &NodeId| {
-        !cluster.members[id].load.is_stopping && cluster.held_slots(id).intersects(unplaced)
-    };
-    let draining = if unplaced.is_empty() { Vec::new() } else { cluster.draining() };
-    let Some(id) = draining.into_iter().find(lacks_room) else {
+    let Some(id) = plan.drain_without_room(cluster) else {
         timers.drain_check_ms = None;
         return false;
     };
@@ -150,7 +144,7 @@ pub(super) fn cancel_drain_without_room(leader: &mut Leader<'_>, now_ms: u64) ->
     }
     let reason = format!(
         "the other nodes have no memory for its keys that cannot be evicted, or for their replicas: about {} MB are missing; add a node, raise maxmemory or delete keys",
-        missing_bytes.div_ceil(1_000_000)
+        plan.placement.missing_bytes.div_ceil(1_000_000)
     );
     cancel_drain(cluster, &id, &reason);
     true

@@ -9,12 +9,17 @@ use crate::coordinator::state::{Leader, Member};
 
 /// Removes surplus replicas. Slots that migrate now, or whose other copies are in doubt, are left to [`resume_trimming`].
 pub(super) fn trim_replicas(leader: &mut Leader<'_>) {
+    // The replicas are needed again if the drain is cancelled.
+    leader.migrations.is_trimming_deferred =
+        leader.plan.drain_without_room(leader.cluster).is_some();
+    if leader.migrations.is_trimming_deferred {
+        return;
+    }
     let moving = leader.migrations.moving_slots();
     let has_surplus = |&slot: &Slot| {
         leader.cluster.slots.get(slot).replicas.len() > leader.plan.target_replicas(slot).len()
     };
     let slots: SlotSet = Slot::all().filter(has_surplus).collect();
-    leader.migrations.is_trimming_deferred = false;
     for slot in slots.iter() {
         let mut record = leader.cluster.slots.get(slot).clone();
         remove_surplus_replicas(leader, slot, &mut record);

@@ -63,6 +63,16 @@ impl Plan {
     pub(crate) fn target_replicas(&self, slot: Slot) -> &[NodeId] {
         self.replicas.as_ref().map_or(&[], |targets| &targets[slot])
     }
+
+    /// Returns a draining node for whose copies the plan has found no room, so that its drain will probably be cancelled. A node that
+    /// is stopping does not count: it would lose its keys, so it goes on trying.
+    pub(crate) fn drain_without_room(&self, cluster: &Cluster) -> Option<NodeId> {
+        let unplaced = &self.placement.unplaced;
+        let draining = if unplaced.is_empty() { Vec::new() } else { cluster.draining() };
+        draining.into_iter().find(|id| {
+            !cluster.members[id].load.is_stopping && cluster.held_slots(id).intersects(unplaced)
+        })
+    }
 }
 
 /// What the memory of the nodes means for the migrations of a plan.

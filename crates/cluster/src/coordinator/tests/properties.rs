@@ -314,6 +314,26 @@ fn a_drain_without_room_is_cancelled_before_any_slot_moves() {
     assert!(cluster.world.has_note("the drain of a is cancelled"));
 }
 
+#[test]
+fn a_drain_without_room_costs_no_replicas() {
+    // After two drains, the slots would have no replicas. But the last node has no room for all slots.
+    let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 3];
+    let mut cluster = RandomCluster::new(ClusterFacts {
+        nodes,
+        founders: 3,
+        replicas: 1,
+        spread_mib: 1400,
+        database_mib: BTreeMap::new(),
+    });
+    let before = cluster.holders();
+    cluster.world.hold_after(0);
+    cluster.world.drain("a", false).unwrap();
+    cluster.world.drain("b", false).unwrap();
+    cluster.world.run(3000);
+    assert!(cluster.world.has_note("the drain of b is cancelled"));
+    assert!(cluster.holders() == before, "{:#?}", cluster.world.notes);
+}
+
 impl TestCluster {
     /// Checks that a decision removes a good copy only if the slot keeps as many as `replicas` and the nodes with a share allow.
     pub(super) fn check_removed_copies(&self, before: &SlotRecord, after: &SlotRecord) {
