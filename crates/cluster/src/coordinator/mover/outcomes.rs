@@ -2,7 +2,7 @@
 
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
 
-use super::surplus_replicas::remove_surplus_replicas;
+use super::surplus_replicas::Trimmer;
 use crate::coordinator::api::LinkId;
 use crate::coordinator::planner::next_migration;
 use crate::coordinator::state::{
@@ -58,6 +58,7 @@ pub(crate) fn commit(
         // The import has replaced these copies from disk.
         batch.slots.iter().for_each(|slot| _ = member.restored.remove(&slot));
     }
+    let trimmer = Trimmer::new(leader);
     for slot in batch.slots.iter() {
         let mut record = leader.cluster.slots.get(slot).clone();
         if batch.kind == MigrationKind::FullSync {
@@ -68,7 +69,7 @@ pub(crate) fn commit(
             record.replicas.extend(record.owner.replace(target.clone()));
             record.attempt = Some(attempt);
         }
-        remove_surplus_replicas(leader, slot, &mut record);
+        let record = trimmer.trim(leader, slot, record);
         leader.decide(slot, record);
     }
     leader.migrations.done += batch.slots.len();

@@ -5,48 +5,87 @@
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use crate::coordinator::api::SlotRecord;
-use crate::coordinator::state::{Leader, Member};
+use crate::coordinator::state::{Cluster, Leader, Member};
 
-/// Removes surplus replicas. Slots that migrate now, or whose other copies are in doubt, are left to [`resume_trimming`].
+/// Removes the surplus replicas of all slots. Slots that migrate now are left to [`resume_trimming`].
 pub(super) fn trim_replicas(leader: &mut Leader<'_>) {
-    // The replicas are needed again if the drain is cancelled.
-    leader.migrations.is_trimming_deferred =
-        leader.plan.drain_without_room(leader.cluster).is_some();
-    if leader.migrations.is_trimming_deferred {
-        return;
-    }
+    leader.migrations.is_trimming_deferred = false;
     let moving = leader.migrations.moving_slots();
+    let trimmer = Trimmer::new(leader);
     let has_surplus = |&slot: &Slot| {
         leader.cluster.slots.get(slot).replicas.len() > leader.plan.target_replicas(slot).len()
     };
     let slots: SlotSet = Slot::all().filter(has_surplus).collect();
     for slot in slots.iter() {
-        let mut record = leader.cluster.slots.get(slot).clone();
-        remove_surplus_replicas(leader, slot, &mut record);
-        // If a copy that stays is about to fail, the slot needs the surplus one. A full disk does not count, because fewer replicas free it.
-        let is_up = |node: &NodeRef| {
-            leader.cluster.members.get(&node.id).is_some_and(|it| {
-                it.is_reachable() && !it.info.is_restarting && !it.health.has_outage()
-            })
-        };
-        if moving.contains(slot) || record.owner.is_none() || !record.holders().all(is_up) {
+        if moving.contains(slot) {
             leader.migrations.is_trimming_deferred = true;
-        } else if record != *leader.cluster.slots.get(slot) {
+            continue;
+        }
+        let record = leader.cluster.slots.get(slot).clone();
+        let record = trimmer.trim(leader, slot, record);
+        if record != *leader.cluster.slots.get(slot) {
             leader.decide(slot, record);
         }
     }
 }
 
-/// Removes the surplus replicas that had to stay when the plan was made.
+/// Removes the surplus replicas that had to stay so far.
 pub(crate) fn resume_trimming(leader: &mut Leader<'_>) {
     if leader.migrations.is_trimming_deferred {
         trim_replicas(leader);
     }
 }
 
+/// Decides, within one step of the coordinator, whether slots can do without their surplus replicas.
+pub(super) struct Trimmer {
+    /// A drain without room will probably be cancelled, and the slots then need their replicas again.
+    has_drain_without_room: bool,
+}
+
+impl Trimmer {
+    pub(super) fn new(leader: &Leader<'_>) -> Self {
+        Self { has_drain_without_room: leader.plan.drain_without_room(leader.cluster).is_some() }
+    }
+
+    /// Returns `record` without its surplus replicas. If the slot may still need them, they are left to [`resume_trimming`].
+    pub(super) fn trim(
+        &self,
+        leader: &mut Leader<'_>,
+        slot: Slot,
+        record: SlotRecord,
+    ) -> SlotRecord {
+        if record.replicas.len() <= leader.plan.target_replicas(slot).len() {
+            return record;
+        }
+        let mut trimmed = record.clone();
+        remove_surplus_replicas(leader, slot, &mut trimmed);
+        if self.has_drain_without_room || !are_copies_reliable(leader.cluster, &record, &trimmed) {
+            leader.migrations.is_trimming_deferred = true;
+            return record;
+        }
+        trimmed
+    }
+}
+
+/// Returns whether the copies in `trimmed` can stand in for the other copies in `record`, because none of them is about to fail.
+fn are_copies_reliable(cluster: &Cluster, record: &SlotRecord, trimmed: &SlotRecord) -> bool {
+    let member = |node: &NodeRef| cluster.members.get(&node.id);
+    let is_up = |node| {
+        member(node).is_some_and(|it| {
+            it.is_reachable() && !it.info.is_restarting && !it.health.has_outage()
+        })
+    };
+    let serves = |node: &&NodeRef| member(node).is_some_and(|it| !it.health.fails_requests());
+    // A copy on a full disk may stay if only such copies go, because fewer replicas free the disks.
+    let kept = trimmed.holders().filter(serves).count();
+    let is_no_worse =
+        kept == trimmed.holders().count() || kept == record.holders().filter(serves).count();
+    trimmed.owner.is_some() && trimmed.holders().all(is_up) && is_no_worse
+}
+
 /// Removes replicas while the slot has more than it should. First go those that the owner cannot reach, then those on draining nodes, and
 /// then the others that the targets do not name.
-pub(super) fn remove_surplus_replicas(leader: &Leader<'_>, slot: Slot, record: &mut SlotRecord) {
+fn remove_surplus_replicas(leader: &Leader<'_>, slot: Slot, record: &mut SlotRecord) {
     let member = |node: &NodeRef| leader.cluster.members.get(&node.id);
     let targets = leader.plan.target_replicas(slot);
     let next_owner = leader.cluster.ring().owner(slot).filter(|_| leader.plan.replicas.is_some());

@@ -236,18 +236,17 @@ proptest! {
         let mut cluster = RandomCluster::new(facts);
         cluster.world.hold_after(0);
         apply(&mut cluster.world, &change);
-        let mut moves_within = |seconds: u64| {
-            let before: usize = cluster.world.moved.iter().sum();
+        let mut after_seconds = |seconds: u64| {
             for _ in 0..seconds {
                 cluster.end_batches();
                 cluster.report_sizes();
+                cluster.replan();
                 cluster.world.run(1000);
             }
-            cluster.world.moved.iter().sum::<usize>() - before
+            (cluster.world.moved.iter().sum::<usize>(), cluster.holders())
         };
-        moves_within(60);
-        let moves = moves_within(30);
-        prop_assert_eq!(moves, 0, "{:#?}", cluster.world.notes);
+        let before = after_seconds(60);
+        prop_assert!(after_seconds(30) == before, "{:#?}", cluster.world.notes);
     }
 
     #[test]
@@ -332,6 +331,26 @@ fn a_drain_without_room_costs_no_replicas() {
     cluster.world.run(3000);
     assert!(cluster.world.has_note("the drain of b is cancelled"));
     assert!(cluster.holders() == before, "{:#?}", cluster.world.notes);
+}
+
+#[test]
+fn a_migration_that_ends_during_a_drain_without_room_costs_no_replicas() {
+    let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 4];
+    let mut cluster = RandomCluster::new(ClusterFacts {
+        nodes,
+        founders: 4,
+        replicas: 1,
+        spread_mib: 1200,
+        database_mib: BTreeMap::new(),
+    });
+    cluster.world.hold_after(0);
+    // The first drain fits, so its migrations start.
+    for name in ["a", "b", "c"] {
+        cluster.world.drain(name, false).unwrap();
+    }
+    assert!(cluster.commit_one());
+    cluster.end_batches();
+    assert!(cluster.holders().iter().all(|it| it.len() >= 2), "{:#?}", cluster.world.notes);
 }
 
 impl TestCluster {

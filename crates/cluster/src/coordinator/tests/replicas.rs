@@ -386,17 +386,20 @@ fn a_surplus_replica_stays_only_while_the_owner_is_suspected() {
 
 #[test]
 fn a_surplus_replica_stays_while_another_copy_is_in_doubt() {
-    let mut world = TestCluster::replicated(&THREE, 2);
-    world.hold_after(0);
-    world.disconnect("a");
-    change(&mut world, "b", &[("replicas", "1")]);
-    // One tick finds both that the node answers again and that its disk hangs.
-    world.process("a").load.health.disk_stall_ms = 60_000;
-    world.connect("a");
-    world.heartbeats();
-    world.step(Event::Tick);
-    assert!(world.owned("a").is_empty());
-    assert!(world.stored.slots.iter().all(|record| record.holders().count() == 2));
+    for (disk_stall_ms, disk_failure_ms) in [(60_000, 0), (0, 60_000)] {
+        let mut world = TestCluster::replicated(&THREE, 2);
+        world.hold_after(0);
+        world.disconnect("a");
+        change(&mut world, "b", &[("replicas", "1")]);
+        // One tick finds both that the node answers again and that its disk hangs or has failed.
+        let health = &mut world.process("a").load.health;
+        (health.disk_stall_ms, health.disk_failure_ms) = (disk_stall_ms, disk_failure_ms);
+        world.connect("a");
+        world.heartbeats();
+        world.step(Event::Tick);
+        assert!(world.owned("a").is_empty());
+        assert!(world.stored.slots.iter().all(|record| record.holders().count() == 2));
+    }
 }
 
 #[test]
