@@ -7,7 +7,7 @@ use annulet_ring::{NodeRef, Slot, SlotSet};
 use crate::coordinator::api::SlotRecord;
 use crate::coordinator::state::{Cluster, Leader, Member};
 
-/// Removes the surplus replicas of all slots. Slots that migrate now are left to [`resume_trimming`].
+/// Removes the surplus replicas of all slots. Slots that migrate now, or may still need those replicas, are left to [`resume_trimming`].
 pub(super) fn trim_replicas(leader: &mut Leader<'_>) {
     leader.migrations.is_trimming_deferred = false;
     let moving = leader.migrations.moving_slots();
@@ -47,7 +47,8 @@ impl Trimmer {
         Self { has_drain_without_room: leader.plan.drain_without_room(leader.cluster).is_some() }
     }
 
-    /// Returns `record` without its surplus replicas. If the slot may still need them, they are left to [`resume_trimming`].
+    /// Returns `record` without its surplus replicas. If the slot may still need them, returns it unchanged, and
+    /// [`resume_trimming`] tries again.
     pub(super) fn trim(
         &self,
         leader: &mut Leader<'_>,
@@ -67,7 +68,7 @@ impl Trimmer {
     }
 }
 
-/// Returns whether the copies in `trimmed` can stand in for the other copies in `record`, because none of them is about to fail.
+/// Returns whether the slot of `record` is safe with only the copies in `trimmed`.
 fn are_copies_reliable(cluster: &Cluster, record: &SlotRecord, trimmed: &SlotRecord) -> bool {
     let member = |node: &NodeRef| cluster.members.get(&node.id);
     let is_up = |node| {
@@ -75,12 +76,14 @@ fn are_copies_reliable(cluster: &Cluster, record: &SlotRecord, trimmed: &SlotRec
             it.is_reachable() && !it.info.is_restarting && !it.health.has_outage()
         })
     };
-    let serves = |node: &&NodeRef| member(node).is_some_and(|it| !it.health.fails_requests());
-    // A copy on a full disk may stay if only such copies go, because fewer replicas free the disks.
-    let kept = trimmed.holders().filter(serves).count();
-    let is_no_worse =
-        kept == trimmed.holders().count() || kept == record.holders().filter(serves).count();
-    trimmed.owner.is_some() && trimmed.holders().all(is_up) && is_no_worse
+    // A copy on a full or failed disk must not replace a healthy copy, unless the healthy one has to leave its node anyway.
+    // It may replace another such copy, because fewer replicas free the disks.
+    let healthy = |node| member(node).filter(|it| !it.health.fails_requests());
+    let healthy_kept = trimmed.holders().filter_map(healthy).count();
+    let healthy_wanted = record.holders().filter_map(healthy).filter(|it| it.has_share()).count();
+    trimmed.owner.is_some()
+        && trimmed.holders().all(is_up)
+        && healthy_kept >= healthy_wanted.min(trimmed.holders().count())
 }
 
 /// Removes replicas while the slot has more than it should. First go those that the owner cannot reach, then those on draining nodes, and

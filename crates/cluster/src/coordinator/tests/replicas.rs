@@ -410,3 +410,17 @@ fn replicas_can_be_lowered_to_free_full_disks() {
     change(&mut world, "b", &[("replicas", "0")]);
     assert!(world.stored.slots.iter().all(|record| record.replicas.is_empty()));
 }
+
+#[test]
+fn a_drain_does_not_wait_for_the_failed_disk_of_another_node() {
+    let mut world = TestCluster::replicated(&["a", "b", "c", "d", "e"], 1);
+    // Only one node is demoted at a time, so the second one keeps its slots.
+    for name in ["e", "a"] {
+        world.process(name).load.health.disk_failure_ms = 60_000;
+        world.run(1000);
+    }
+    assert!(!world.owned("a").is_empty());
+    world.drain("b", false).unwrap();
+    world.run(1000);
+    assert!(world.process("b").has_drained(), "{:#?}", world.notes);
+}
