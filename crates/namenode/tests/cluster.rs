@@ -150,7 +150,7 @@ async fn a_topology_that_is_sent_in_parts_arrives_as_one_message() {
         nodes.push(FakeNode::start(&address, &format!("{number:0255}"), ANY).await);
     }
     let mut client = Client::connect(&address).await;
-    eventually("the cluster has formed", async || nodes[0].owned() > 0).await;
+    settled(&mut client, 30).await;
     let whole = client.call(&["TOPOLOGY"]).await;
     assert!(whole.text().len() > 16 * 1024, "it fits into one part");
     client.write(b"SUBSCRIBE topology\r\nPING\r\n").await;
