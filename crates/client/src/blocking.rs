@@ -69,12 +69,7 @@ impl Client {
     ) -> Error {
         let mut changes = self.shared.topology.subscribe();
         let mut backoff = Backoff::new(UNBLOCK_FIRST_MS, UNBLOCK_MS_MAX);
-        while self
-            .topology()
-            .members()
-            .iter()
-            .any(|it| it.client == address && !it.is_out_of_service)
-        {
+        while self.topology().is_in_service(address) {
             let stays =
                 self.forwarding_ports(Port::Client, None).iter().any(|port| port == address);
             let Some(id) = id.filter(|_| !stays) else {

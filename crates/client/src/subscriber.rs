@@ -3,10 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::Stream;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Interval;
 
@@ -14,7 +16,7 @@ use crate::node::{SILENT_TICKS_MAX, ticks};
 use crate::pool::DedicatedConnection;
 use crate::retry::RetryBudget;
 use crate::router::Port;
-use crate::{CallError, Client, Command, Error, Message, Value};
+use crate::{CallError, Client, Command, Error, Message, Topology, Value};
 
 /// The most memory for messages that arrive ahead of a confirmation, in bytes. More end the connection.
 const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -202,7 +204,7 @@ impl Stream for Subscriber {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         // A new future for each poll loses nothing, because `recv` is cancel safe. It loses no wake-up either, because the socket, the
-        // interval and the connecting task each keep the waker themselves.
+        // interval, the departure and the connecting task each keep the waker themselves.
         pin!(self.get_mut().recv()).poll(cx).map(Some)
     }
 }
@@ -221,6 +223,8 @@ enum LinkError {
     Broken(#[from] CallError),
     #[error("{address} does not answer")]
     Silent { address: String },
+    #[error("{address} has left the cluster")]
+    Departed { address: String },
     #[error("too many unread messages")]
     BacklogFull,
 }
@@ -231,6 +235,8 @@ struct SubscriberLink {
     ticks: Interval,
     silent_ticks: u32,
     awaits_pong: bool,
+    /// Ends when the node has left the cluster. A node that is cut off from the others still answers PING, but gets no messages.
+    departure: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
 impl SubscriberLink {
@@ -238,6 +244,7 @@ impl SubscriberLink {
     async fn open(client: Client, subscriptions: BTreeSet<Subscription>) -> Result<Self, Error> {
         let mut budget = RetryBudget::new(client.timeout);
         loop {
+            let before = client.topology();
             let (mut dedicated, _) =
                 client.checkout(Port::Client, None, Command::new("PING"), &mut budget).await?;
             match budget
@@ -246,7 +253,17 @@ impl SubscriberLink {
             {
                 Ok(()) => {
                     let ticks = ticks(client.shared.options.silence);
-                    return Ok(Self { dedicated, ticks, silent_ticks: 0, awaits_pong: false });
+                    let topologies = client.shared.topology.subscribe();
+                    let address = dedicated.address.clone();
+                    let departure =
+                        Box::pin(departure(before.is_in_service(&address), topologies, address));
+                    return Ok(Self {
+                        dedicated,
+                        ticks,
+                        silent_ticks: 0,
+                        awaits_pong: false,
+                        departure,
+                    });
                 }
                 Err(error @ Error::Server(_)) => return Err(error),
                 Err(error) => budget.back_off(error.to_string()).await?,
@@ -254,7 +271,7 @@ impl SubscriberLink {
         }
     }
 
-    /// Returns the next push or reply, except those to PING. Cancel safe.
+    /// Returns the next push or reply, except those to PING. Cancel safe. After an error, the link must be dropped.
     ///
     /// `may_ping` must be false while a confirmation is outstanding, whose error would be taken for the reply to PING.
     async fn receive(&mut self, may_ping: bool) -> Result<Value, LinkError> {
@@ -268,6 +285,9 @@ impl SubscriberLink {
                         return Ok(value);
                     }
                 }
+                () = &mut self.departure => {
+                    return Err(LinkError::Departed { address: self.dedicated.address.clone() });
+                }
                 _ = self.ticks.tick() => self.silent_ticks += 1,
             }
             // After the second tick a whole period has been quiet.
@@ -278,6 +298,21 @@ impl SubscriberLink {
         }
         Err(LinkError::Silent { address: self.dedicated.address.to_string() })
     }
+}
+
+/// Waits until the node at `address` has left the cluster or is out of service. `was_in_service` refers to the time before the
+/// subscriber connected.
+async fn departure(
+    was_in_service: bool,
+    mut topologies: watch::Receiver<Arc<Topology>>,
+    address: String,
+) {
+    // The subscriber keeps the client, and with it the sender, so neither wait can fail.
+    if !was_in_service {
+        // An address that the user has given may be no member's, or the client does not know the members yet.
+        drop(topologies.wait_for(|it| it.is_in_service(&address)).await);
+    }
+    drop(topologies.wait_for(|it| !it.is_in_service(&address)).await);
 }
 
 /// Subscribes on a new connection. Messages ahead of the last confirmation are dropped, as part of the reported gap.

@@ -139,6 +139,11 @@ impl Topology {
         &self.members
     }
 
+    /// Returns whether `client_port` ("host:port") belongs to a member that is not out of service.
+    pub(crate) fn is_in_service(&self, client_port: &str) -> bool {
+        self.members.iter().any(|it| it.client == client_port && !it.is_out_of_service)
+    }
+
     /// Returns the owner of a slot; `None` while it has none.
     pub fn owner(&self, slot: Slot) -> Option<&Member> {
         self.members.get(usize::from(self.slots[slot.index()].owner?))

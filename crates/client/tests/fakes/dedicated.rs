@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use annulet_client::{Error, SubscriberEvent, Subscription, Value};
+use futures_util::StreamExt;
 
+use crate::support::namenode::{change, whole};
 use crate::support::{
     FakeNode, FakeResponse, HANG_GUARD, cluster_of, options, send, skip_time_when, wire,
 };
@@ -71,6 +73,30 @@ async fn a_subscriber_leaves_a_silent_node_although_each_call_is_cancelled() {
         }
     };
     assert_eq!(event, Ok(SubscriberEvent::Reconnected));
+}
+
+#[tokio::test]
+async fn a_subscriber_leaves_a_node_that_still_answers_but_has_left_the_cluster() {
+    let start = || {
+        FakeNode::start(|asked| send(if asked.text() == "PING" { "+PONG\r\n" } else { SUBSCRIBED }))
+    };
+    let nodes = [start().await, start().await];
+    let patient = options().silence(1000 * HANG_GUARD);
+    let (namenode, client) = cluster_of(&[&nodes[0], &nodes[1]], patient).await;
+    namenode.wait_for_subscriber().await;
+    let mut subscriber = client.subscriber();
+    subscriber.subscribe(Subscription::Channel("a".into())).await.expect("confirmed");
+    let is_subscribed = |node: &FakeNode| node.heard().contains(&"SUBSCRIBE a".to_owned());
+    let first = usize::from(is_subscribed(&nodes[1]));
+    let (leaving, staying) = (&nodes[first], &nodes[1 - first]);
+
+    // The stream is waiting when the change arrives, and no PING is due, so the change has to wake it.
+    let event = tokio::spawn(async move { subscriber.next().await });
+    let departure = change(1, 2, "0-16383", &staying.address, &[&leaving.address]);
+    namenode.publish(&departure, &whole(2, &[&staying.address]));
+    let event = tokio::time::timeout(HANG_GUARD, event).await.expect("woken by the change");
+    assert_eq!(event.expect("no panic"), Some(Ok(SubscriberEvent::Reconnected)));
+    assert!(is_subscribed(staying));
 }
 
 #[tokio::test]
