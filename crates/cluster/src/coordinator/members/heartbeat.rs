@@ -44,6 +44,7 @@ pub(crate) fn record_heartbeat(
     member.acknowledged = version;
     member.synced_position = member.synced_position.max(load.synced_position);
     member.load = load;
+    member.has_reported_load = true;
     member.health_check = None;
     member.absence_noted = false;
     member.slots_at_last_heartbeat = cluster.slots.owned(&node.id);

@@ -55,9 +55,9 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
         leader.migrations.failed_slots.contains_key(&slot)
             || leader.plan.placement.unplaced.contains(slot)
     };
-    // A drain that is about to be cancelled must not fill the other nodes first, or move slots to the shares that they would have after it.
+    // A drain that may lack room must not fill the other nodes first, or move slots to the shares that they would have after it.
     let is_held_back = |reason| {
-        leader.timers.drain_check_ms.is_some()
+        (leader.timers.drain_check_ms.is_some() || leader.plan.basis.is_drain_room_unknown)
             && matches!(
                 reason,
                 Reason::Drain | Reason::Memory | Reason::LargeDatabase | Reason::Weight

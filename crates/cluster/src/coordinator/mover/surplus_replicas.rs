@@ -38,13 +38,14 @@ pub(crate) fn resume_trimming(leader: &mut Leader<'_>) {
 
 /// Decides, within one step of the coordinator, whether slots can do without their surplus replicas.
 pub(super) struct Trimmer {
-    /// A drain without room will probably be cancelled, and the slots then need their replicas again.
-    has_drain_without_room: bool,
+    /// A drain without room will be cancelled, and the slots then need their replicas again.
+    may_drain_lack_room: bool,
 }
 
 impl Trimmer {
     pub(super) fn new(leader: &Leader<'_>) -> Self {
-        Self { has_drain_without_room: leader.plan.drain_without_room(leader.cluster).is_some() }
+        let lacks_room = leader.plan.drain_without_room(leader.cluster).is_some();
+        Self { may_drain_lack_room: lacks_room || leader.plan.basis.is_drain_room_unknown }
     }
 
     /// Returns `record` without its surplus replicas. If the slot may still need them, returns it unchanged, and
@@ -60,7 +61,7 @@ impl Trimmer {
         }
         let mut trimmed = record.clone();
         remove_surplus_replicas(leader, slot, &mut trimmed);
-        if self.has_drain_without_room || !are_copies_reliable(leader.cluster, &record, &trimmed) {
+        if self.may_drain_lack_room || !are_copies_reliable(leader.cluster, &record, &trimmed) {
             leader.migrations.is_trimming_deferred = true;
             return record;
         }

@@ -47,6 +47,8 @@ pub(crate) struct Member {
     /// When the node last answered a probe of a health check.
     pub(crate) answered_ms: Option<u64>,
     pub(crate) load: Load,
+    /// Whether `load` comes from a heartbeat. Until then, the sizes of the node's slots and its room are unknown.
+    pub(crate) has_reported_load: bool,
     /// The topology version that the node has applied.
     pub(crate) acknowledged: u64,
     /// The time until which the node is not suspected although it is not connected.
@@ -103,6 +105,7 @@ impl Member {
             // Treated as busy until its first heartbeat, so that a restart of the NameNode does not disturb its
             // clients.
             load: Load { commands_per_second: u64::MAX, maxmemory, ..Load::default() },
+            has_reported_load: false,
             acknowledged: 0,
             trusted_until_ms,
             health_check: None,

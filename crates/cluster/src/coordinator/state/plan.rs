@@ -114,6 +114,8 @@ pub(crate) struct PlanBasis {
     /// The nodes with an absence, and for each whether that is a planned restart.
     pub(crate) absences: BTreeMap<NodeId, bool>,
     pub(crate) replicas: usize,
+    /// Whether the room for a drain is unknown, because a member has just connected and its first heartbeat is missing.
+    pub(crate) is_drain_room_unknown: bool,
 }
 
 /// The facts about one member whose change needs a new plan.
@@ -158,6 +160,7 @@ impl PlanBasis {
                 .map(|(id, it)| (id.clone(), it.absence.is_restart))
                 .collect(),
             replicas: cluster.policy().replicas,
+            is_drain_room_unknown: is_drain_room_unknown(cluster),
         }
     }
 
@@ -172,7 +175,13 @@ impl PlanBasis {
         let members = cluster.members.iter().map(|(id, it)| (id, MemberFacts::of(it)));
         let absences = cluster.absences.iter().map(|(id, it)| (id, &it.absence.is_restart));
         self.replicas == cluster.policy().replicas
+            && self.is_drain_room_unknown == is_drain_room_unknown(cluster)
             && absences.eq(&self.absences)
             && members.eq(planned.map(|(id, it)| (id, *it)))
     }
+}
+
+fn is_drain_room_unknown(cluster: &Cluster) -> bool {
+    cluster.members.values().any(|it| it.is_reachable() && !it.has_reported_load)
+        && !cluster.draining().is_empty()
 }

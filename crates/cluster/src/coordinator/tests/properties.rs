@@ -314,6 +314,27 @@ fn a_drain_without_room_is_cancelled_before_any_slot_moves() {
 }
 
 #[test]
+fn a_drain_without_room_moves_no_slot_after_a_restart_of_the_name_node() {
+    let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 4];
+    let mut cluster = RandomCluster::new(ClusterFacts {
+        nodes,
+        founders: 4,
+        replicas: 1,
+        spread_mib: 1700,
+        database_mib: BTreeMap::new(),
+    });
+    cluster.world.hold_after(0);
+    cluster.world.drain("a", false).unwrap();
+    // The new NameNode makes its first plan before a heartbeat has told it the sizes.
+    cluster.world.restart_name_node();
+    cluster.world.reconnect_all();
+    cluster.world.run(1000);
+    assert!(cluster.world.withheld.is_empty(), "{:#?}", cluster.world.notes);
+    cluster.world.run(2000);
+    assert!(cluster.world.has_note("the drain of a is cancelled"));
+}
+
+#[test]
 fn a_drain_without_room_costs_no_replicas() {
     // After two drains, the slots would have no replicas. But the last node has no room for all slots.
     let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 3];

@@ -173,6 +173,8 @@ impl ModelNameNode {
                 self.step(Event::Forget { request, id: self.processes[n].id.clone() })
             }
             Input::Drain(n) => {
+                // A drain waits for the first heartbeats.
+                self.pass(0);
                 self.step(Event::Drain { request, id: self.processes[n].id.clone(), stay: true })
             }
             Input::SetReplicas(count) => {
