@@ -223,7 +223,7 @@ enum LinkError {
     Broken(#[from] CallError),
     #[error("{address} does not answer")]
     Silent { address: String },
-    #[error("{address} has left the cluster")]
+    #[error("{address} has left the cluster, or is out of service")]
     Departed { address: String },
     #[error("too many unread messages")]
     BacklogFull,
@@ -235,7 +235,7 @@ struct SubscriberLink {
     ticks: Interval,
     silent_ticks: u32,
     awaits_pong: bool,
-    /// Ends when the node has left the cluster. A node that is cut off from the others still answers PING, but gets no messages.
+    /// Ends when the node has left the cluster or is out of service. Such a node may still answer PING, but gets no messages.
     departure: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
@@ -307,7 +307,7 @@ async fn departure(
     mut topologies: watch::Receiver<Arc<Topology>>,
     address: String,
 ) {
-    // The subscriber keeps the client, and with it the sender, so neither wait can fail.
+    // The subscriber keeps the client, and with it the sender of the topologies, so neither wait can fail.
     if !was_in_service {
         // An address that the user has given may be no member's, or the client does not know the members yet.
         drop(topologies.wait_for(|it| it.is_in_service(&address)).await);
