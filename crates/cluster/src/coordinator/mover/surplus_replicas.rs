@@ -38,7 +38,7 @@ pub(crate) fn resume_trimming(leader: &mut Leader<'_>) {
 
 /// Decides, within one step of the coordinator, whether slots can do without their surplus replicas.
 pub(super) struct Trimmer {
-    /// A drain without room will be cancelled, and the slots then need their replicas again.
+    /// A drain without room will probably be cancelled, and the slots then need their replicas again.
     may_drain_lack_room: bool,
 }
 

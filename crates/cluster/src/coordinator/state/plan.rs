@@ -182,6 +182,8 @@ impl PlanBasis {
 }
 
 fn is_drain_room_unknown(cluster: &Cluster) -> bool {
-    cluster.members.values().any(|it| it.is_reachable() && !it.has_reported_load)
-        && !cluster.draining().is_empty()
+    // The wait ends when a silent member is probed. It may answer the probes for ever, for example while its disk hangs.
+    let is_awaited =
+        |it: &Member| it.is_reachable() && !it.has_reported_load && it.answered_ms.is_none();
+    cluster.members.values().any(is_awaited) && !cluster.draining().is_empty()
 }

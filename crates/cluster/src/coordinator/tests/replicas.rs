@@ -424,3 +424,15 @@ fn a_drain_does_not_wait_for_the_failed_disk_of_another_node() {
     world.run(1000);
     assert!(world.process("b").has_drained(), "{:#?}", world.notes);
 }
+
+#[test]
+fn a_drain_does_not_wait_long_for_a_first_heartbeat() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    // The new node answers probes, so it stays a member.
+    world.start("d");
+    world.process("d").mute = true;
+    world.run(3000);
+    world.hold_after(0);
+    world.drain("a", false).unwrap();
+    assert!(!world.withheld.is_empty(), "{:#?}", world.notes);
+}
