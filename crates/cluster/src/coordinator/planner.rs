@@ -69,6 +69,7 @@ pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
         placement,
         is_rebalancing: facts.is_rebalancing(),
         is_rebuild_delayed,
+        is_drain_room_unknown: cluster.is_drain_room_unknown(),
         awaiting_restart: restarts.iter().map(|it| it.held.clone()).collect(),
         basis: PlanBasis::of(cluster),
         is_valid: true,

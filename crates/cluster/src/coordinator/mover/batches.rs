@@ -57,7 +57,7 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
     };
     // A drain that may lack room must not fill the other nodes first, or move slots to the shares that they would have after it.
     let is_held_back = |reason| {
-        (leader.timers.drain_check_ms.is_some() || leader.plan.basis.is_drain_room_unknown)
+        (leader.timers.drain_check_ms.is_some() || leader.plan.is_drain_room_unknown)
             && matches!(
                 reason,
                 Reason::Drain | Reason::Memory | Reason::LargeDatabase | Reason::Weight

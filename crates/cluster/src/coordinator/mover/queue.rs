@@ -19,7 +19,8 @@ pub(crate) fn update_plan(leader: &mut Leader<'_>) -> bool {
     }
     let is_current = leader.plan.is_valid
         && leader.plan.basis.holds(leader.cluster)
-        && leader.plan.is_rebuild_delayed == leader.cluster.is_rebuild_delayed();
+        && leader.plan.is_rebuild_delayed == leader.cluster.is_rebuild_delayed()
+        && leader.plan.is_drain_room_unknown == leader.cluster.is_drain_room_unknown();
     if !is_current {
         review_migrations(leader);
         for (id, weight) in changed_weights(leader.cluster) {

@@ -87,6 +87,7 @@ impl Facts<'_> {
         let Plan { placement, basis, .. } = self.previous;
         placement.is_limited
             && placement.unplaced.is_empty()
+            && !self.previous.is_drain_room_unknown
             && !self.migrations.is_idle()
             && !self.requests.is_rebalance
             && basis.holds(self.cluster)

@@ -177,6 +177,14 @@ impl Cluster {
         members.map(|(id, _)| id.clone()).collect()
     }
 
+    /// Returns whether the room for a drain is unknown, because a member has just connected and has sent no heartbeat yet.
+    pub(crate) fn is_drain_room_unknown(&self) -> bool {
+        // The wait ends when a silent member is probed. It may answer the probes for ever, for example while its disk hangs.
+        let is_awaited =
+            |it: &Member| it.is_reachable() && !it.has_reported_load && it.answered_ms.is_none();
+        self.members.values().any(is_awaited) && !self.draining().is_empty()
+    }
+
     /// Returns the members that should get the slots of draining ones: if possible, none that cannot store them.
     pub(crate) fn drain_targets(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
         let sharing = self.members.iter().filter(|(_, member)| member.has_share());

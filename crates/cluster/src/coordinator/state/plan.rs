@@ -51,6 +51,8 @@ pub(crate) struct Plan {
     pub(crate) is_rebalancing: bool,
     /// Whether new replicas wait for the return of a node, and so take only free memory.
     pub(crate) is_rebuild_delayed: bool,
+    /// Whether drains wait, because the plan was made while [`Cluster::is_drain_room_unknown`] held.
+    pub(crate) is_drain_room_unknown: bool,
     /// For each node that is restarting, the slots of which it has a copy on its disk. These copies are not replaced.
     pub(crate) awaiting_restart: Vec<SlotSet>,
     pub(crate) basis: PlanBasis,
@@ -114,8 +116,6 @@ pub(crate) struct PlanBasis {
     /// The nodes with an absence, and for each whether that is a planned restart.
     pub(crate) absences: BTreeMap<NodeId, bool>,
     pub(crate) replicas: usize,
-    /// Whether the room for a drain is unknown, because a member has just connected and its first heartbeat is missing.
-    pub(crate) is_drain_room_unknown: bool,
 }
 
 /// The facts about one member whose change needs a new plan.
@@ -160,7 +160,6 @@ impl PlanBasis {
                 .map(|(id, it)| (id.clone(), it.absence.is_restart))
                 .collect(),
             replicas: cluster.policy().replicas,
-            is_drain_room_unknown: is_drain_room_unknown(cluster),
         }
     }
 
@@ -175,15 +174,7 @@ impl PlanBasis {
         let members = cluster.members.iter().map(|(id, it)| (id, MemberFacts::of(it)));
         let absences = cluster.absences.iter().map(|(id, it)| (id, &it.absence.is_restart));
         self.replicas == cluster.policy().replicas
-            && self.is_drain_room_unknown == is_drain_room_unknown(cluster)
             && absences.eq(&self.absences)
             && members.eq(planned.map(|(id, it)| (id, *it)))
     }
-}
-
-fn is_drain_room_unknown(cluster: &Cluster) -> bool {
-    // The wait ends when a silent member is probed. It may answer the probes for ever, for example while its disk hangs.
-    let is_awaited =
-        |it: &Member| it.is_reachable() && !it.has_reported_load && it.answered_ms.is_none();
-    cluster.members.values().any(is_awaited) && !cluster.draining().is_empty()
 }

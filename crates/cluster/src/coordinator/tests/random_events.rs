@@ -199,3 +199,13 @@ proptest! {
         assert_recovers(&mut world);
     }
 }
+
+#[test]
+fn a_node_can_drain_before_its_first_heartbeat() {
+    use RandomEvent::{Drain, Kill, Start, Wait};
+    let mut world = TestCluster::new();
+    for happening in [Start(2), Wait(951), Kill(2), Start(4), Drain(4, false)] {
+        apply(&mut world, &happening);
+    }
+    assert_recovers(&mut world);
+}
