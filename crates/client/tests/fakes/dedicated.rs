@@ -88,7 +88,8 @@ async fn a_subscriber_leaves_a_node_that_still_answers_but_has_left_the_cluster(
     subscriber.subscribe(Subscription::Channel("a".into())).await.expect("confirmed");
     let is_subscribed = |node: &FakeNode| node.heard().contains(&"SUBSCRIBE a".to_owned());
     let first = usize::from(is_subscribed(&nodes[1]));
-    let (leaving, staying) = (&nodes[first], &nodes[1 - first]);
+    let leaving = &nodes[first];
+    let staying = &nodes[1 - first];
 
     // The stream is waiting when the change arrives, and no PING is due, so the change has to wake it.
     let event = tokio::spawn(async move { subscriber.next().await });
