@@ -82,7 +82,7 @@ impl Facts<'_> {
     }
 
     /// Returns whether memory has limited the last plan, and that plan should go on. It has room for all copies and still has migrations,
-    /// the members have not changed, and no target keeps refusing slots.
+    /// it has not waited for sizes, the members have not changed, and no target keeps refusing slots.
     pub(super) fn is_limited_plan_current(&self) -> bool {
         let Plan { placement, basis, .. } = self.previous;
         placement.is_limited

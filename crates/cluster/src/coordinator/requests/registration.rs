@@ -239,6 +239,7 @@ impl Registrar<'_> {
         self.recovery.obeyed |= !self.phase.is_rebuilding();
         let Some(member) = self.cluster.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
+        member.answered_ms = None;
         member.clock.record(now_ms, registration.unix_ms);
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);

@@ -179,7 +179,8 @@ impl Cluster {
 
     /// Returns whether the room for a drain is unknown, because a member has just connected and has sent no heartbeat yet.
     pub(crate) fn is_drain_room_unknown(&self) -> bool {
-        // The wait ends when a silent member is probed. It may answer the probes for ever, for example while its disk hangs.
+        // A silent member is awaited only until it is probed, and the drain then goes on without its sizes. An answer makes the member
+        // reachable again, but it may never send a heartbeat, for example while its disk hangs.
         let is_awaited =
             |it: &Member| it.is_reachable() && !it.has_reported_load && it.answered_ms.is_none();
         self.members.values().any(is_awaited) && !self.draining().is_empty()

@@ -44,7 +44,7 @@ pub(crate) struct Member {
     pub(crate) local_ip: String,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(crate) heard_ms: Option<u64>,
-    /// When the node last answered a probe of a health check.
+    /// When the node last answered a probe of a health check; `None` if not since it registered.
     pub(crate) answered_ms: Option<u64>,
     pub(crate) load: Load,
     /// Whether `load` comes from a heartbeat. Until then, the sizes of the node's slots and its room are unknown.

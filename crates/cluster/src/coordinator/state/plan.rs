@@ -51,7 +51,7 @@ pub(crate) struct Plan {
     pub(crate) is_rebalancing: bool,
     /// Whether new replicas wait for the return of a node, and so take only free memory.
     pub(crate) is_rebuild_delayed: bool,
-    /// Whether drains wait, because the plan was made while [`Cluster::is_drain_room_unknown`] held.
+    /// Whether the plan was made while [`Cluster::is_drain_room_unknown`] held. What the drain would move or remove then waits.
     pub(crate) is_drain_room_unknown: bool,
     /// For each node that is restarting, the slots of which it has a copy on its disk. These copies are not replaced.
     pub(crate) awaiting_restart: Vec<SlotSet>,

@@ -315,23 +315,28 @@ fn a_drain_without_room_is_cancelled_before_any_slot_moves() {
 
 #[test]
 fn a_drain_without_room_moves_no_slot_after_a_restart_of_the_name_node() {
-    let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 4];
-    let mut cluster = RandomCluster::new(ClusterFacts {
-        nodes,
-        founders: 4,
-        replicas: 1,
-        spread_mib: 1700,
-        database_mib: BTreeMap::new(),
-    });
-    cluster.world.hold_after(0);
-    cluster.world.drain("a", false).unwrap();
-    // The new NameNode makes its first plan before a heartbeat has told it the sizes.
-    cluster.world.restart_name_node();
-    cluster.world.reconnect_all();
-    cluster.world.run(1000);
-    assert!(cluster.world.withheld.is_empty(), "{:#?}", cluster.world.notes);
-    cluster.world.run(2000);
-    assert!(cluster.world.has_note("the drain of a is cancelled"));
+    // After the longer delay, the draining node has answered a probe before it connects.
+    for delay_ms in [0, 2000] {
+        let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 4];
+        let mut cluster = RandomCluster::new(ClusterFacts {
+            nodes,
+            founders: 4,
+            replicas: 1,
+            spread_mib: 1700,
+            database_mib: BTreeMap::new(),
+        });
+        cluster.world.hold_after(0);
+        cluster.world.drain("a", false).unwrap();
+        // The new NameNode makes its first plan before a heartbeat has told it the sizes.
+        cluster.world.restart_name_node();
+        ["b", "c", "d"].into_iter().for_each(|name| cluster.world.connect(name));
+        cluster.world.run(delay_ms);
+        cluster.world.connect("a");
+        cluster.world.run(1000);
+        assert!(cluster.world.withheld.is_empty(), "{:#?}", cluster.world.notes);
+        cluster.world.run(2000);
+        assert!(cluster.world.has_note("the drain of a is cancelled"));
+    }
 }
 
 #[test]
