@@ -88,6 +88,18 @@ impl RandomCluster {
         cluster
     }
 
+    /// Creates a settled cluster with one replica, whose nodes have 1,000 MiB each.
+    fn of_equal_nodes(count: usize, spread_mib: u64) -> Self {
+        let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; count];
+        Self::new(ClusterFacts {
+            nodes,
+            founders: count,
+            replicas: 1,
+            spread_mib,
+            database_mib: BTreeMap::new(),
+        })
+    }
+
     /// Makes each node report its limit, and the sizes of the slots that it owns now.
     fn report_sizes(&mut self) {
         for (name, node) in NAMES.into_iter().zip(&self.facts.nodes) {
@@ -317,14 +329,7 @@ fn a_drain_without_room_is_cancelled_before_any_slot_moves() {
 fn a_drain_without_room_moves_no_slot_after_a_restart_of_the_name_node() {
     // After the longer delay, the draining node has answered a probe before it connects.
     for delay_ms in [0, 2000] {
-        let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 4];
-        let mut cluster = RandomCluster::new(ClusterFacts {
-            nodes,
-            founders: 4,
-            replicas: 1,
-            spread_mib: 1700,
-            database_mib: BTreeMap::new(),
-        });
+        let mut cluster = RandomCluster::of_equal_nodes(4, 1700);
         cluster.world.hold_after(0);
         cluster.world.drain("a", false).unwrap();
         // The new NameNode makes its first plan before a heartbeat has told it the sizes.
@@ -342,14 +347,7 @@ fn a_drain_without_room_moves_no_slot_after_a_restart_of_the_name_node() {
 #[test]
 fn a_drain_without_room_costs_no_replicas() {
     // After two drains, the slots would have no replicas. But the last node has no room for all slots.
-    let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 3];
-    let mut cluster = RandomCluster::new(ClusterFacts {
-        nodes,
-        founders: 3,
-        replicas: 1,
-        spread_mib: 1400,
-        database_mib: BTreeMap::new(),
-    });
+    let mut cluster = RandomCluster::of_equal_nodes(3, 1400);
     let before = cluster.holders();
     cluster.world.hold_after(0);
     cluster.world.drain("a", false).unwrap();
@@ -361,14 +359,7 @@ fn a_drain_without_room_costs_no_replicas() {
 
 #[test]
 fn a_migration_that_ends_during_a_drain_without_room_costs_no_replicas() {
-    let nodes = vec![NodeFacts { weight: 100, zone: 0, limit_mib: 1000 }; 4];
-    let mut cluster = RandomCluster::new(ClusterFacts {
-        nodes,
-        founders: 4,
-        replicas: 1,
-        spread_mib: 1200,
-        database_mib: BTreeMap::new(),
-    });
+    let mut cluster = RandomCluster::of_equal_nodes(4, 1200);
     cluster.world.hold_after(0);
     // The first drain fits, so its migrations start.
     for name in ["a", "b", "c"] {
