@@ -300,8 +300,8 @@ impl SubscriberLink {
     }
 }
 
-/// Waits until the node at `address` has left the cluster or is out of service. `was_in_service` refers to the time before the
-/// subscriber connected.
+/// Waits until the node at `address` has left the cluster or is out of service. `was_in_service` says whether the node was in
+/// service just before the subscriber connected.
 async fn departure(
     was_in_service: bool,
     mut topologies: watch::Receiver<Arc<Topology>>,
