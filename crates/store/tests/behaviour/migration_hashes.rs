@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulet_store::value::{Hash, HashEdit, Type};
-use annulet_store::{Db, Entries, ExportProgress, Keyspace, UnixMillis};
+use annulet_store::{Db, Entries, ExportProgress, Keyspace, LogLimits, UnixMillis};
 use proptest::prelude::*;
 
 use crate::{key, slot};
@@ -141,7 +141,9 @@ proptest! {
         before in prop::collection::vec(step(), 0..40),
         steps in prop::collection::vec(step(), 0..80),
     ) {
-        let owner = Keyspace::new(1, |_| ());
+        // Two large steps can exceed the default limit of the log, which would end the export.
+        let limits = LogLimits { slot_bytes_max: usize::MAX, total_bytes_max: usize::MAX };
+        let owner = Keyspace::new(1, |_| ()).with_log_limits(limits);
         let target = Keyspace::new(1, |_| ());
         let mut source = owner.lock(slot());
         let mut target = target.lock(slot());
