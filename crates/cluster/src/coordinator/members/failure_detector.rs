@@ -102,7 +102,7 @@ pub(crate) fn suspect(cluster: &mut Cluster, detector: &mut FailureDetector, now
         }
         if member.health_check.is_none() {
             member.health_check = Some(HealthCheck::lasting(now_ms, probing_ms));
-            if !member.absence_noted {
+            if !member.answers_only_probes {
                 suspects.push(member.node().clone());
             }
         }
@@ -198,7 +198,7 @@ pub(crate) fn clear_suspicion(cluster: &mut Cluster, now_ms: u64, node: &NodeRef
     }
     member.answered_ms = Some(now_ms);
     member.trusted_until_ms = now_ms + RECHECK_MS;
-    if !std::mem::replace(&mut member.absence_noted, true) {
+    if !std::mem::replace(&mut member.answers_only_probes, true) {
         cluster.log_info(format!("{node}: answers probes, but has no control link"));
     }
 }

@@ -46,7 +46,7 @@ pub(crate) fn record_heartbeat(
     member.load = load;
     member.has_reported_load = true;
     member.health_check = None;
-    member.absence_noted = false;
+    member.answers_only_probes = false;
     member.slots_at_last_heartbeat = cluster.slots.owned(&node.id);
     if member.failure_checked_ms.take().is_some() {
         cluster.log_info(format!("{node}: is back"));

@@ -239,14 +239,13 @@ impl Registrar<'_> {
         self.recovery.obeyed |= !self.phase.is_rebuilding();
         let Some(member) = self.cluster.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
-        member.answered_ms = None;
         member.clock.record(now_ms, registration.unix_ms);
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);
         member.local_ip.clone_from(&registration.local_ip);
         member.acknowledged = 0;
         member.health_check = None;
-        member.absence_noted = false;
+        member.answers_only_probes = false;
         member.failure_checked_ms = None;
         member.pending_reports = 0;
         if let Some(disk) = &registration.disk {

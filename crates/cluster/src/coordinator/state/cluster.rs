@@ -182,7 +182,7 @@ impl Cluster {
         // A silent member is awaited only until it is probed, and the drain then goes on without its sizes. An answer makes the member
         // reachable again, but it may never send a heartbeat, for example while its disk hangs.
         let is_awaited =
-            |it: &Member| it.is_reachable() && !it.has_reported_load && it.answered_ms.is_none();
+            |it: &Member| it.is_reachable() && !it.has_reported_load && !it.answers_only_probes;
         self.members.values().any(is_awaited) && !self.draining().is_empty()
     }
 

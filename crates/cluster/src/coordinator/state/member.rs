@@ -44,7 +44,7 @@ pub(crate) struct Member {
     pub(crate) local_ip: String,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(crate) heard_ms: Option<u64>,
-    /// When the node last answered a probe of a health check; `None` if not since it registered.
+    /// When the node last answered a probe of a health check.
     pub(crate) answered_ms: Option<u64>,
     pub(crate) load: Load,
     /// Whether `load` comes from a heartbeat. Until then, the sizes of the node's slots and its room are unknown.
@@ -60,8 +60,8 @@ pub(crate) struct Member {
     pub(crate) clock: MemberClock,
     /// Set while the node has no share of the slots because it is or was unhealthy.
     pub(crate) demotion: Option<Demotion>,
-    /// Whether the log already says that the node is running but not connected.
-    pub(crate) absence_noted: bool,
+    /// Whether the node has answered a probe of a health check since its last registration or heartbeat.
+    pub(crate) answers_only_probes: bool,
     /// Set while the node has failed its health check and stays a member because it has the last copy of some slots: when that was
     /// last checked.
     pub(crate) failure_checked_ms: Option<u64>,
@@ -112,7 +112,7 @@ impl Member {
             health: MemberHealth::default(),
             clock: MemberClock::default(),
             demotion: None,
-            absence_noted: false,
+            answers_only_probes: false,
             failure_checked_ms: None,
             slots_at_last_heartbeat: 0,
             empty_at_version: None,

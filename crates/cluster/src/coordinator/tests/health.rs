@@ -485,6 +485,19 @@ fn a_partitioned_node_is_demoted_although_it_answers_only_probes() {
 }
 
 #[test]
+fn a_partitioned_node_is_demoted_although_it_registers_again_and_again() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.process("a").mute = true;
+    ["b", "c"].into_iter().for_each(|name| world.cannot_reach(name, &["a"]));
+    for _ in 0..6 {
+        world.disconnect("a");
+        world.run(1200);
+        world.connect("a");
+    }
+    assert_eq!(world.demoted(), ["a"], "{:#?}", world.notes);
+}
+
+#[test]
 fn a_replica_that_its_owner_cannot_reach_is_replaced_before_it_is_removed() {
     let mut world = TestCluster::replicated(&THREE, 1);
     world.process("a").inbox.clear();
