@@ -5,6 +5,7 @@
 
 pub(crate) mod double;
 pub(crate) mod glob;
+pub(crate) mod listpack_scores;
 pub(crate) mod long_double;
 pub(crate) mod random;
 pub(crate) mod rdb;

@@ -80,3 +80,32 @@ fn lexicographic_ranges_work_when_scores_rise_with_the_members() {
         assert_eq!(shown(&mut server, "ZRANGE z [0006 (0001 BYLEX REV"), "1) \"0006\" 2) \"0002\"");
     }
 }
+
+/// The replies are those of Valkey 9.1.
+#[test]
+fn minus_zero_keeps_its_sign_in_large_sets_and_in_computed_replies() {
+    let mut server = Harness::new();
+    let members = String::from_iter((1..=200).map(|number| format!(" {number} m{number}")));
+    server.run(&format!("ZADD {{z}}large{members}"));
+    let long = format!("ZADD {{z}}long -0 {} -0 b", "x".repeat(65));
+    for (write, read, expected) in [
+        ("ZADD {z}small -0 a", "ZSCORE {z}small a", "0"),
+        ("PING", "ZINCRBY {z}small -0 b", "-0"),
+        ("PING", "ZSCORE {z}small b", "0"),
+        ("PING", "ZINTER 1 {z}small WEIGHTS -1 WITHSCORES", "a -0 b -0"),
+        ("ZUNIONSTORE {z}to 1 {z}small WEIGHTS -1", "ZSCORE {z}to a", "0"),
+        (&long, "ZSCORE {z}long b", "-0"),
+        ("ZADD {z}large -0 b 0 a 0 c -0 d", "ZRANGE {z}large 0 3 WITHSCORES", "a 0 b -0 c 0 d -0"),
+        ("ZADD {z}large 0 b -0 a", "ZMSCORE {z}large a b", "0 -0"),
+        ("PING", "ZINCRBY {z}large 0 b", "0"),
+        ("PING", "ZRANGE {z}large 0 -0 BYSCORE", "a b c d"),
+        ("ZRANGESTORE {z}to {z}large 0 3", "ZSCORE {z}to b", "0"),
+        ("ZRANGESTORE {z}to {z}large 0 -1", "ZSCORE {z}to b", "-0"),
+        ("ZREMRANGEBYRANK {z}large 4 -1", "ZPOPMIN {z}large 2", "a 0 b -0"),
+    ] {
+        server.run(write);
+        let reply = shown(&mut server, read);
+        let texts = Vec::from_iter(reply.split('"').skip(1).step_by(2));
+        assert_eq!(texts.join(" "), expected, "{write}; {read}");
+    }
+}

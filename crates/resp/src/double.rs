@@ -4,7 +4,7 @@
 const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
 
 /// Returns the shortest text that reads back as the same number: whole numbers without a point, an exponent only where
-/// the digits alone would be long, `inf`, `-inf` and `nan`, and no negative zero.
+/// the digits alone would be long, `inf`, `-inf`, `nan` and `-0`.
 pub fn format(number: f64) -> String {
     with_text(number, str::to_owned)
 }
@@ -12,7 +12,9 @@ pub fn format(number: f64) -> String {
 /// Calls `action` with the text that [`format_double`](crate::format_double) returns. A whole number needs no allocation.
 pub fn with_text<R>(number: f64, action: impl FnOnce(&str) -> R) -> R {
     let whole = number as i64;
-    if whole as f64 == number && number.abs() <= EXACT_INTEGER_MAX {
+    if number == 0.0 && number.is_sign_negative() {
+        action("-0")
+    } else if whole as f64 == number && number.abs() <= EXACT_INTEGER_MAX {
         action(itoa::Buffer::new().format(whole))
     } else if number.is_nan() {
         action("nan")
@@ -61,7 +63,7 @@ mod tests {
     fn doubles_are_written_as_valkey_writes_them() {
         let table: &[(f64, &str)] = &[
             (0.0, "0"),
-            (-0.0, "0"),
+            (-0.0, "-0"),
             (3.0, "3"),
             (-17.0, "-17"),
             (1.5, "1.5"),

@@ -169,7 +169,8 @@ fn read_request(
             Value::String(text) => push(&text.as_bytes())?,
             Value::Integer(number) => with_double_text(*number as f64, |it| push(it.as_bytes()))?,
             Value::Number(number) if number.is_nan() && number.is_sign_negative() => push(b"-nan")?,
-            Value::Number(number) => with_double_text(*number, |it| push(it.as_bytes()))?,
+            // The addition turns -0 into 0, which is what Valkey passes to a command.
+            Value::Number(number) => with_double_text(*number + 0.0, |it| push(it.as_bytes()))?,
             _ => return Ok(Err(RequestError::WrongType)),
         }
     }

@@ -21,7 +21,7 @@ pub use edit::{ScoredMembers, SortedSetChange, SortedSetEdit};
 use index::{MemberHash, ScoreIndex};
 use page::Page;
 use rows::{Row, Rows};
-use score::to_ordered;
+use score::{from_ordered, sort_key, to_ordered};
 use view::Pages;
 pub use view::{SortedSetRange, SortedSetView};
 
@@ -133,7 +133,13 @@ impl SortedSet {
     }
 
     fn indexed_score(&self, index: &ScoreIndex, hash: MemberHash, member: &[u8]) -> Option<u64> {
-        index.find_score(hash, |score| self.position(Row { score, member }).is_ok())
+        index.find_score(hash, |score| {
+            let row = Row { score, member };
+            let rows =
+                self.pages.page_by(|separator| separator.is_reached_by(row)).0.rows_to_search();
+            // Another member with the same hash may have the zero of the other sign.
+            rows.find(row).is_ok_and(|index| rows.scores.get(index) == score)
+        })
     }
 
     /// Returns the position of a row, or where it would be inserted.
@@ -149,7 +155,7 @@ impl SortedSet {
             _ => self.score(new.member),
         };
         match old {
-            Some(old) if old == new.score => return,
+            Some(old) if sort_key(old) == sort_key(new.score) => return,
             Some(old) => {
                 change.updated += 1;
                 let old = Row { score: old, member: new.member };
@@ -179,7 +185,8 @@ impl SortedSet {
     }
 
     fn remove_between(&mut self, first: Row<'_>, last: Row<'_>) -> usize {
-        if first == last {
+        // The index has to lose the stored score, whose sign may differ from that of a zero in the edit.
+        if first.key() == last.key() && from_ordered(first.score) != 0.0 {
             return self.remove_row(first).into();
         }
         let from = self.position(first).unwrap_or_else(|position| position);

@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 
 use super::score;
 use crate::api::prelude::*;
+use crate::util::listpack_scores::{fits_listpack, is_negative_zero};
 
 pub(crate) const ZADD: Spec = Spec {
     name: "zadd",
@@ -140,7 +141,7 @@ pub(crate) fn run(
     let mut added = 0;
     let mut updated = 0;
     let mut last = None;
-    if !options.depend_on_old_scores() {
+    if !options.depend_on_old_scores() && !pairs.iter().any(|(score, _)| is_negative_zero(*score)) {
         let change = set.apply(SortedSetEdit::Add(ScoredMembers::Given(pairs)));
         drop(set);
         if change.added + change.updated == 0 {
@@ -152,13 +153,19 @@ pub(crate) fn run(
     }
     for &(score, member) in pairs {
         let old = set.view().score(member);
-        let new = if options.increments { old.unwrap_or(0.0) + score } else { score };
+        let new = old.filter(|_| options.increments).map_or(score, |old| old + score);
         if new.is_nan() {
             return Err(Error::Other("ERR resulting score is not a number (NaN)".to_owned()));
         }
         last = options.allow(old, new).then_some(new);
         if last.is_some() {
-            let edit = SortedSetEdit::Add(ScoredMembers::Given(&[(new, member)]));
+            let loses_sign = is_negative_zero(new) && {
+                let members = set.view().iter().map(|(member, _)| member);
+                fits_listpack(pairs.iter().map(|(_, member)| *member))
+                    && fits_listpack(members.chain(old.is_none().then_some(member)))
+            };
+            let stored = if loses_sign { 0.0 } else { new };
+            let edit = SortedSetEdit::Add(ScoredMembers::Given(&[(stored, member)]));
             let change = set.apply(edit);
             added += change.added;
             updated += change.updated;

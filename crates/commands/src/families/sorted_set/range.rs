@@ -24,6 +24,7 @@ use annulet_store::value::{Collection, ScoredMembers, SortedSet, SortedSetEdit, 
 use super::bounds::{RangeKind, RangeLimits};
 use super::write_members;
 use crate::api::prelude::*;
+use crate::util::listpack_scores::with_stored_scores;
 
 pub(crate) const ZRANGE: Spec = Spec {
     name: "zrange",
@@ -217,6 +218,6 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
         cx.check_foreign_result(stored.heap_bytes())?;
     }
     reply.integer(stored.view().len() as i64);
-    cx.put_collection(args.at(1), stored, Expiry::Never);
+    cx.put_collection(args.at(1), with_stored_scores(stored), Expiry::Never);
     Ok(())
 }

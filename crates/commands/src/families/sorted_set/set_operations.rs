@@ -31,6 +31,7 @@ use annulet_store::value::{Collection, ScoredMembers, Set, SortedSet, SortedSetE
 use super::{score, write_members};
 use crate::api::prelude::*;
 use crate::families::set::load_operands;
+use crate::util::listpack_scores::with_stored_scores;
 
 pub(crate) const ZUNION: Spec = Spec {
     name: "zunion",
@@ -342,7 +343,7 @@ fn store(
 ) -> Outcome {
     let result = SetOperationArgs::parse(cx, args, 2, name, operation)?.combine(cx, operation)?;
     reply.integer(result.view().len() as i64);
-    cx.put_collection(args.at(1), result, Expiry::Never);
+    cx.put_collection(args.at(1), with_stored_scores(result), Expiry::Never);
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use super::reader::PayloadReader;
 use super::size_limit::SizeLimit;
 use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
 use crate::util::double;
+use crate::util::listpack_scores::with_stored_scores;
 
 /// From this version on, the payload is one of Valkey, which has types of its own.
 pub(super) const VALKEY_VERSION_MIN: u16 = 80;
@@ -273,7 +274,7 @@ fn sorted_set(
         let member = reader.string(limit)?;
         add(limit, &mut set, &member, score(reader)?)?;
     }
-    Some(set.into())
+    Some(with_stored_scores(set).into())
 }
 
 /// Makes a sorted set of members and scores in turn.

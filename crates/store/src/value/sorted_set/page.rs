@@ -64,12 +64,17 @@ impl Page {
         }
     }
 
-    /// Returns the index of a row, or where it would be inserted.
-    pub(super) fn find(&self, row: Row<'_>) -> Result<usize, usize> {
+    /// Returns the rows, and prefetches them for a binary search.
+    pub(super) fn rows_to_search(&self) -> Rows<'_> {
         if let Page::Packed { bytes, .. } = self {
             prefetch_all(bytes);
         }
-        self.rows().find(row)
+        self.rows()
+    }
+
+    /// Returns the index of a row, or where it would be inserted.
+    pub(super) fn find(&self, row: Row<'_>) -> Result<usize, usize> {
+        self.rows_to_search().find(row)
     }
 
     /// Inserts a row, which must not exist. Returns whether it was inserted, and a new right neighbour. If it was not

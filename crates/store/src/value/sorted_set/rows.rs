@@ -3,14 +3,22 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::score::ScoreColumn;
+use super::score::{ScoreColumn, sort_key};
 use crate::value::packed_strings::PackedStrings;
 
-/// A member and its score as [`to_ordered`](super::score::to_ordered) encodes it. Rows compare in the order of the set.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A member and its score as [`to_ordered`](super::score::to_ordered) encodes it.
+#[derive(Clone, Copy)]
 pub(super) struct Row<'a> {
     pub(super) score: u64,
     pub(super) member: &'a [u8],
+}
+
+impl<'a> Row<'a> {
+    /// Returns the values by which the rows of a set are ordered.
+    #[inline]
+    pub(super) fn key(self) -> (u64, &'a [u8]) {
+        (sort_key(self.score), self.member)
+    }
 }
 
 /// A view of the members and scores in one page.
@@ -43,18 +51,19 @@ impl<'a> Rows<'a> {
         partition(0..self.len, |index| self.get(index).is_some_and(&is_before))
     }
 
-    /// Returns the number of rows whose scores satisfy `is_before`. They must be the first ones.
+    /// Returns the number of rows for whose scores the [`sort_key`] satisfies `is_before`. They must be the first ones.
     pub(super) fn partition_scores(self, is_before: impl Fn(u64) -> bool) -> usize {
-        partition(0..self.len, |index| is_before(self.scores.get(index)))
+        partition(0..self.len, |index| is_before(sort_key(self.scores.get(index))))
     }
 
     /// Returns the index of a row, or where it would be inserted.
     pub(super) fn find(self, row: Row<'_>) -> Result<usize, usize> {
+        let key = sort_key(row.score);
         // ZPOPMIN asks for the first row.
-        let is_first = self.scores.get(0) >= row.score;
-        let mut from = if is_first { 0 } else { self.partition_scores(|score| score < row.score) };
+        let is_first = sort_key(self.scores.get(0)) >= key;
+        let mut from = if is_first { 0 } else { self.partition_scores(|score| score < key) };
         // Compare members only among equal scores, which are rare.
-        let is_equal = |index| index < self.len && self.scores.get(index) == row.score;
+        let is_equal = |index| index < self.len && sort_key(self.scores.get(index)) == key;
         let mut to = match (is_equal(from), is_equal(from + 1)) {
             (false, _) => return Err(from),
             (true, false) => from + 1,

@@ -20,9 +20,18 @@ type Scores = SmallVec<[u64; MEMBERS_MAX]>;
 /// Bytes after the scores of a column.
 const FOOTER_BYTES: usize = size_of::<u64>() + 2;
 
-/// Converts a score to an integer with the same order. 0 and -0 give the same integer.
+/// The integer of the score -0, which lies just below that of 0.
+const NEGATIVE_ZERO: u64 = u64::MAX >> 1;
+
+/// Returns the integer by which a score of [`to_ordered`] is compared. It is the same for -0 and 0, which are equal scores.
+#[inline]
+pub(super) fn sort_key(ordered: u64) -> u64 {
+    ordered + u64::from(ordered == NEGATIVE_ZERO)
+}
+
+/// Converts a score to an integer that keeps the sign of a zero. Its [`sort_key`] has the order of the scores.
 pub(super) fn to_ordered(score: f64) -> u64 {
-    let bits = (score + 0.0).to_bits();
+    let bits = score.to_bits();
     match bits >> 63 {
         0 => bits | 1 << 63,
         _ => !bits,
@@ -146,10 +155,10 @@ impl ColumnBuffer {
         (0..self.len).map(|index| column.get(index)).collect()
     }
 
-    /// Compresses scores, which must be in ascending order.
+    /// Compresses scores.
     fn pack(&mut self, scores: &[u64]) {
-        let smallest = scores.first().copied().unwrap_or(0);
-        let largest = scores.last().copied().unwrap_or(0);
+        let smallest = scores.iter().min().copied().unwrap_or(0);
+        let largest = scores.iter().max().copied().unwrap_or(0);
         let used_bits = scores.iter().fold(0, |bits, score| bits | (score - smallest));
         let shift = if used_bits == 0 { 0 } else { used_bits.trailing_zeros() };
         let width =
@@ -183,6 +192,7 @@ mod tests {
             -1.0,
             -f64::MIN_POSITIVE,
             -5e-324,
+            -0.0,
             0.0,
             5e-324,
             1.0,
@@ -195,7 +205,7 @@ mod tests {
                 .iter()
                 .all(|score| from_ordered(to_ordered(*score)).to_bits() == score.to_bits())
         );
-        assert_eq!(from_ordered(to_ordered(-0.0)).to_bits(), 0.0_f64.to_bits());
+        assert_eq!(sort_key(to_ordered(-0.0)), to_ordered(0.0));
     }
 
     /// Compresses scores at once and one by one, and compares what is read back.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use super::rows::Row;
+use super::score::sort_key;
 use crate::value::capacity;
 
 /// Separates two pages: all rows of the first are below it, all rows of the second are at or above it.
 #[derive(Clone, Default)]
 pub(super) struct Separator {
+    /// The [`sort_key`] of a score.
     score: u64,
     member: MemberPrefix,
 }
@@ -26,12 +28,12 @@ impl Separator {
     /// Returns the shortest separator between two neighbouring rows.
     pub(super) fn between(last: Row<'_>, first: Row<'_>) -> Separator {
         let is_shared = |(last, first): &(&u8, &u8)| last == first;
-        let len = match last.score == first.score {
+        let len = match sort_key(last.score) == sort_key(first.score) {
             true => last.member.iter().zip(first.member).take_while(is_shared).count() + 1,
             false => 0,
         };
         let prefix = first.member.get(..len).unwrap_or(first.member);
-        Separator { score: first.score, member: prefix.into() }
+        Separator { score: sort_key(first.score), member: prefix.into() }
     }
 
     /// Returns the bytes of the separator's allocations.
@@ -45,7 +47,8 @@ impl Separator {
     /// Returns whether `row` is at or above the separator.
     #[inline]
     pub(super) fn is_reached_by(&self, row: Row<'_>) -> bool {
-        if self.score == row.score { self.row() <= row } else { self.score < row.score }
+        let score = sort_key(row.score);
+        if self.score == score { self.row().member <= row.member } else { self.score < score }
     }
 
     pub(super) fn row(&self) -> Row<'_> {

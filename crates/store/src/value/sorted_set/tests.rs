@@ -38,6 +38,7 @@ fn score() -> impl Strategy<Value = f64> {
         4 => (1_700_000_000_000_i64..1_700_000_100_000).prop_map(|score| score as f64),
         4 => -10.0..10.0_f64,
         1 => prop::sample::select(special),
+        1 => Just(-0.0),
     ]
 }
 
@@ -213,9 +214,32 @@ proptest! {
 }
 
 #[test]
-fn minus_zero_is_zero_and_nan_is_left_out() {
+fn minus_zero_keeps_its_sign_and_nan_is_left_out() {
     let mut set = SortedSet::default();
     set.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(-0.0, b"zero"), (f64::NAN, b"none")])));
     let scores: Vec<_> = set.view().iter().map(|(_, score)| score.to_bits()).collect();
-    assert_eq!(scores, [0.0_f64.to_bits()]);
+    assert_eq!(scores, [(-0.0_f64).to_bits()]);
+}
+
+#[test]
+fn zeros_of_both_signs_are_equal_scores_across_pages() {
+    let names: Vec<_> = (0..2000).map(|number| format!("{number:04}").into_bytes()).collect();
+    let zero = |number: usize| if number.is_multiple_of(3) { -0.0 } else { 0.0_f64 };
+    let mut set = SortedSet::default();
+    let mut add = |score, number: usize| {
+        set.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, &names[number])])))
+    };
+    for number in (0..2000).map(|it| it * 7 % 2000) {
+        assert_eq!(add(zero(number), number).added, 1);
+        assert_eq!(add(-zero(number), number), SortedSetChange::default());
+    }
+    let view = set.view();
+    assert_eq!([view.count_below(0.0, false), view.count_below(-0.0, true)], [0, 2000]);
+    assert_eq!(view.count_before(b"1500", false), 1500);
+    for (number, name) in names.iter().enumerate() {
+        let (position, score) = set.view().find(name).unwrap();
+        assert_eq!((position, score.to_bits()), (0, zero(number).to_bits()));
+        let row = (-score, &name[..]);
+        assert_eq!(set.apply(SortedSetEdit::RemoveBetween { first: row, last: row }).removed, 1);
+    }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::SortedSet;
 use super::rows::{Row, Rows, partition};
-use super::score::{from_ordered, to_ordered};
+use super::score::{from_ordered, sort_key, to_ordered};
 use crate::value::member_hash::member_hash;
 use crate::value::packed_strings::PackedStrings;
 
@@ -78,7 +78,7 @@ impl<'v> SortedSetView<'v> {
 
     /// Returns the number of members with a score below `score`, or equal to it if `or_equal`.
     pub fn count_below(self, score: f64, or_equal: bool) -> usize {
-        let score = to_ordered(score);
+        let score = sort_key(to_ordered(score));
         let is_below = |other| other < score || or_equal && other == score;
         match self.0 {
             Pages::Packed(rows) => rows.partition_scores(is_below),
@@ -95,7 +95,7 @@ impl<'v> SortedSetView<'v> {
         let is_before = |other: &[u8]| other < member || or_equal && other == member;
         let score_at = |position| {
             let (rows, index) = self.rows(position);
-            rows.scores.get(index)
+            sort_key(rows.scores.get(index))
         };
         match self.0 {
             Pages::Packed(rows) => rows.partition(|row| is_before(row.member)),

@@ -27,6 +27,7 @@ use annulet_store::value::{
 
 use super::OBJECT_FLAGS;
 use crate::api::prelude::*;
+use crate::util::listpack_scores::fits_listpack;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "object|encoding",
@@ -115,10 +116,5 @@ fn encoding_of_list(list: ListView<'_>) -> &'static str {
 }
 
 fn encoding_of_sorted_set(set: SortedSetView<'_>) -> &'static str {
-    let is_short = |(member, _): (&[u8], f64)| member.len() <= LISTPACK_VALUE_BYTES_MAX;
-    if set.len() <= LISTPACK_MEMBERS_MAX && set.iter().all(is_short) {
-        "listpack"
-    } else {
-        "skiplist"
-    }
+    if fits_listpack(set.iter().map(|(member, _)| member)) { "listpack" } else { "skiplist" }
 }
