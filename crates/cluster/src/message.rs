@@ -197,7 +197,7 @@ pub struct MemberInfo {
     #[serde(default)]
     pub maxmemory: u64,
     /// Where the node runs.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "FailureDomain::deserialize_escaped")]
     pub domain: FailureDomain,
     /// The node's process id.
     pub pid: u32,

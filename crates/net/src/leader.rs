@@ -46,7 +46,7 @@ pub fn parse_addresses(text: &str) -> Result<String, ValueError> {
 pub fn is_host_and_port(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty()
-            && !host.contains(['/', '@', '='])
+            && host.bytes().all(|byte| byte.is_ascii_graphic() && !b"/@=\"'".contains(&byte))
             && port.parse::<u16>().is_ok_and(|port| port > 0)
     })
 }

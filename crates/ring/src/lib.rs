@@ -7,6 +7,7 @@
 
 mod database;
 mod epoch;
+mod name;
 mod node;
 mod plan;
 mod replica_placement;
@@ -18,6 +19,7 @@ mod text;
 
 pub use database::{DATABASES, ParseDatabasesError, ShardedDatabases};
 pub use epoch::{Epoch, Generation};
+pub use name::{InvalidName, is_name, parse_name};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, SlotMigration, balance, balance_except, migrations, without_crashed};
 pub use replica_placement::{FailureDomain, Isolation, ReplicaCandidate, place_replicas};

@@ -1,5 +1,6 @@
 //! The identity of a node: its id, and the number of one start of its process.
 
+use crate::name::{NAME_BYTES_MAX, is_name};
 use crate::text::serde_as_text;
 use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
@@ -12,17 +13,13 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(Arc<str>);
 
-/// The longest name of a node. One byte can carry the length.
-const NODE_ID_BYTES_MAX: usize = 255;
-
 impl NodeId {
     /// Creates an id from its text, or returns an error if the text is not valid.
     pub fn new(text: &str) -> Result<NodeId, InvalidNodeId> {
-        let visible = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'"' | b'\'');
-        if (1..=NODE_ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(visible) {
+        if !text.is_empty() && is_name(text) {
             Ok(NodeId(text.into()))
         } else {
-            Err(InvalidNodeId { text: text.chars().take(NODE_ID_BYTES_MAX).collect() })
+            Err(InvalidNodeId { text: text.chars().take(NAME_BYTES_MAX).collect() })
         }
     }
 
@@ -113,7 +110,7 @@ impl fmt::Display for InvalidNodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} cannot be the id of a node; an id is 1 to {NODE_ID_BYTES_MAX} visible ASCII characters without spaces, commas and quotes",
+            "{:?} cannot be the id of a node; an id is 1 to {NAME_BYTES_MAX} visible ASCII characters without spaces, commas and quotes",
             self.text
         )
     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::name::escape_name;
 use crate::{Member, NodeId, Ring, SLOT_COUNT, Slot, SlotMap, SlotSet};
 
 /// The most neighbouring slots that are placed together, so that they are synchronized and published as ranges.
@@ -38,6 +39,12 @@ pub enum Isolation {
 }
 
 impl FailureDomain {
+    /// Reads a domain whose names may be unchecked, such as one in an older store, and escapes what a [name](crate::is_name) must not have.
+    pub fn deserialize_escaped<'de, D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let Self { zone, host } = Self::deserialize(input)?;
+        Ok(Self { zone: escape_name(&zone), host: escape_name(&host) })
+    }
+
     /// Returns how independently nodes in the two domains fail.
     pub fn isolation_from(&self, other: &FailureDomain) -> Isolation {
         if self.zone != other.zone {

@@ -113,6 +113,9 @@ fn errors_name_the_file_the_key_and_what_to_do() {
         ("maxclients = -1", "maxclients: argument must be between 1 and"),
         ("protected_mode = 1", "protected_mode: argument must be 'yes' or 'no'"),
         ("maxmemory = 'lots'", "maxmemory: argument must be a memory or percent value"),
+        ("zone = \"a\\u001b\"", r#"zone: "a\u{1b}" cannot be a name"#),
+        ("host = 'a b'", r#"host: "a b" cannot be a name"#),
+        ("namenode = \"a\\nb:1\"", "namenode: expected HOST:PORT"),
         ("maxmemory_policy = 'x'", "maxmemory_policy: argument(s) must be one of"),
         (
             "migration_rate_limit = 1",

@@ -10,7 +10,7 @@ use annulet_net::process;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
-use annulet_ring::{Incarnation, InvalidIncarnation};
+use annulet_ring::{Incarnation, InvalidIncarnation, parse_name};
 use annulet_store::{DbKind, SPILLED_VALUE_BYTES_MAX};
 
 use super::eviction_policy::EvictionPolicy;
@@ -67,10 +67,10 @@ annulet_net::settings! {
         /// follows `maxmemory`, and a node with the cluster's median `maxmemory` has 100.
         weight: u32 = 0, integer::<u32>(0..=u32::MAX.into());
         /// The availability zone or rack of the node. annulet tries to keep a slot and its replicas in different zones.
-        zone: Option<String> = None, string;
+        zone: Option<String> = None, parse_name;
         /// The name of the machine that runs this node. annulet tries to keep a slot and its replicas on different machines. The default
         /// is the host part of the node's address.
-        host: Option<String> = None, string;
+        host: Option<String> = None, parse_name;
 
         /// The directory in which keys are kept on disk. Without it, keys are kept in memory only.
         data_dir: Option<PathBuf> = None, path;
@@ -121,7 +121,7 @@ annulet_net::settings! {
         tls_ca_cert_file: Option<PathBuf> = None, path;
         /// The host name that this process expects in the certificate of every node that it connects to. By default, it expects the
         /// address of the node.
-        tls_server_name: Option<String> = None, string;
+        tls_server_name: Option<String> = None, parse_name;
         /// Whether clients and nodes must present a TLS certificate when they connect: "no", "optional" or "yes".
         tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
         /// Accepts connections without TLS too. Use it only while you switch a running cluster to TLS.

@@ -15,7 +15,7 @@ pub struct NameNodeLocation {
     /// The announced `host:port`.
     pub address: String,
     /// The settings `zone` and `host`.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "FailureDomain::deserialize_escaped")]
     pub domain: FailureDomain,
     /// IP addresses of the NameNode's machine, as its connections have shown them. IPv6 addresses stand in brackets.
     pub local_ips: BTreeSet<String>,

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use annulet_ring::{NodeId, NodeRef};
+use annulet_ring::{NodeId, NodeRef, is_name, parse_name};
 
 use super::refusals::RecentRefusals;
 use crate::coordinator::api::{
@@ -44,6 +44,9 @@ pub(crate) struct Registrar<'a> {
 impl Registrar<'_> {
     /// Accepts or refuses a node. Its registration may also show that the NameNode has to rebuild its store, or to halt.
     pub(crate) fn register(&mut self, now_ms: u64, link: LinkId, registration: Registration) {
+        if let Some(reason) = invalid_name_reason(&registration) {
+            return self.refuse(link, &registration.node, Refusal::Invalid, reason);
+        }
         adopt_cluster(self.cluster, self.phase, self.recovery, now_ms, &registration);
         if lacks_topology(self.cluster, &registration) {
             let reason = "the node's data directory has no topology, so it waits for another node of its cluster; if there is none, start the node with another --data-dir";
@@ -392,6 +395,21 @@ fn rejection_reason(cluster: &Cluster, registration: &Registration) -> Option<St
     Some(invalid)
 }
 
+/// Returns why a text in a registration must not reach the store, the log or the status, if there is such a text.
+fn invalid_name_reason(registration: &Registration) -> Option<String> {
+    let Registration { domain, local_ip, cluster_id, release, namenodes, .. } = registration;
+    let names = [("zone", &domain.zone), ("host", &domain.host), ("IP address", local_ip)];
+    let invalid =
+        |(what, name): (&str, &String)| Some(format!("its {what} {}", parse_name(name).err()?));
+    names.into_iter().find_map(invalid).or_else(|| {
+        let is_printable = |text: &str| text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        let text = cluster_id.iter().chain([release, namenodes]).find(|it| !is_printable(it))?;
+        Some(format!(
+            "{text:?} is not printable ASCII; check that the node runs an unmodified release"
+        ))
+    })
+}
+
 /// Returns the address of a member that does not use loopback, if `peer` is a loopback address.
 fn member_beyond_loopback<'a>(cluster: &'a Cluster, peer: &str) -> Option<&'a str> {
     let addresses = cluster.members.values().map(|member| member.info.addresses.peer.as_str());
@@ -408,7 +426,5 @@ fn is_loopback(address: &str) -> Option<bool> {
 
 fn is_host_and_port(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else { return false };
-    let host_is_usable =
-        !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control());
-    host_is_usable && port.parse::<u16>().is_ok_and(|port| port != 0)
+    !host.is_empty() && is_name(host) && port.parse::<u16>().is_ok_and(|port| port != 0)
 }

@@ -201,6 +201,15 @@ fn registrations_that_make_no_sense_are_refused_with_what_to_do() {
         Refusal::Invalid,
         "announce host:port",
     );
+    refused(
+        &|it| it.addresses.client = "\u{202e}:1".into(),
+        Refusal::Invalid,
+        "announce host:port",
+    );
+    refused(&|it| it.domain.zone = "a\x1b[31m".into(), Refusal::Invalid, r#"zone "a\u{1b}[31m""#);
+    refused(&|it| it.domain.host = "a\nb".into(), Refusal::Invalid, r#"host "a\nb" cannot"#);
+    refused(&|it| it.release = "1\n".into(), Refusal::Invalid, "not printable");
+    refused(&|it| it.cluster_id = Some("\x1b".into()), Refusal::Invalid, "not printable");
     refused(&|it| it.weight = Some(0), Refusal::Invalid, "a weight of 0");
     refused(&|it| it.weight = Some(u32::MAX), Refusal::Invalid, "choose 1 to 10000");
     refused(&|it| it.epoch_max = Epoch(u64::MAX), Refusal::Invalid, "was never issued");
@@ -234,6 +243,16 @@ fn no_epoch_is_issued_at_or_below_one_that_a_node_has_seen() {
     world.run(GRACE_MS);
     assert!(world.stored.slots.iter().all(|record| record.epoch > Epoch(1 << 40)));
     assert!(world.stored.epoch_floor >= Epoch(1 << 40), "and it is remembered");
+}
+
+#[test]
+fn a_stored_member_with_unchecked_names_is_read_as_text() {
+    let world = TestCluster::of(&["a"]);
+    let mut member = world.coordinator.cluster.members["a"].info.clone();
+    (member.domain.zone, member.domain.host) = ("west\x1b[31m".into(), "rack 1\n".into());
+    let stored = serde_json::to_string(&member).unwrap();
+    (member.domain.zone, member.domain.host) = ("west%1B[31m".into(), "rack%201%0A".into());
+    assert_eq!(serde_json::from_str::<crate::message::MemberInfo>(&stored).unwrap(), member);
 }
 
 #[test]
