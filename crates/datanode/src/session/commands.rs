@@ -6,6 +6,7 @@
 pub(super) mod acl;
 pub(super) mod blocking;
 pub(super) mod client_pause;
+mod cluster_flush;
 pub(super) mod cross_db_move;
 pub(super) mod cross_slot;
 pub(super) mod functions;

@@ -8,6 +8,7 @@ use annulet_resp::{Error, Reply};
 use annulet_ring::SlotSet;
 use bytes::BytesMut;
 
+use super::cluster_flush::slots_to_flush;
 use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::exec::gather::gather_local;
 use crate::peer::requests::{AskError, Gather, GatherPart, OwnerRequests};
@@ -79,12 +80,24 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
     let mut rounds =
         GatherProgress { todo, total: PartialResult::new(), key_list_bytes_max, stall: None };
     let mut retry = Retry::new(&shared.node);
+    // Cluster clients ask every node themselves.
+    let mut is_local = shared.mode == Mode::Cluster;
+    let flushed = match is_local && command.head.spec.is_flush() {
+        true => Some(slots_to_flush(shared, &command.head).await?),
+        false => None,
+    };
     loop {
         let left = rounds.todo.len();
         let mut has_reached_all = true;
-        if shared.mode == Mode::Cluster {
-            // Cluster clients ask every node themselves.
-            rounds.todo = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
+        if is_local {
+            let mut waiting = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
+            if let Some(flushed) = &flushed {
+                // A flush follows the slots that leave meanwhile, because the client may have flushed their new owner already.
+                rounds.todo.intersect_with(flushed);
+                waiting.union_with(&rounds.todo);
+                is_local = false;
+            }
+            rounds.todo = waiting;
         } else {
             has_reached_all = round(shared, command, &mut rounds).await?;
         }

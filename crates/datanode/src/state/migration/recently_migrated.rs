@@ -33,8 +33,13 @@ impl RecentlyMigrated {
 
     /// Whether the slot, if another node owns it, belonged to this one within the last hour.
     pub(crate) fn contains(&self, slot: Slot, now_ms: u64) -> bool {
+        self.has_left_within(slot, RETENTION_MS, now_ms)
+    }
+
+    /// Returns whether the slot has left this node within the last `period_ms`, or up to a second before.
+    pub(crate) fn has_left_within(&self, slot: Slot, period_ms: u64, now_ms: u64) -> bool {
         let at = u64::from(self.at[slot.index()].load(Ordering::Relaxed));
-        at > 0 && now_ms < at * 1000 + RETENTION_MS
+        at > 0 && now_ms < at * 1000 + period_ms
     }
 }
 

@@ -150,6 +150,41 @@ fn pipelines_of_writes_on_the_same_keys_stay_in_order_while_the_keys_move() {
 }
 
 #[test]
+fn a_flush_on_the_cluster_port_is_refused_if_keys_have_just_left_the_node() {
+    let [a] = cluster::start();
+    for (flush, database) in [("FLUSHDB", SHARDED), ("FLUSHALL", UNSHARDED)] {
+        fill(a, 1000);
+        let newcomer = cluster::join();
+        cluster::settle();
+        let flush = |node: Node| node.connect_to(Port::Cluster).select(database).call(flush);
+        flush(a).fails_with("nothing was deleted on this node");
+        assert_key_count(1000);
+        // Once the keys that have left are gone, the flush misses nothing.
+        flush(newcomer).ok();
+        flush(a).ok();
+        assert_key_count(0);
+        newcomer.drain();
+    }
+}
+
+#[test]
+fn a_flush_on_the_cluster_port_follows_the_slots_that_leave_while_it_runs() {
+    let [a] = cluster::start();
+    fill(a, 1000);
+    let newcomer = cluster::begin_join(&[]);
+    let commit = Trap::set(a, NAMENODE, "COMMIT").wait();
+    newcomer.wait_until_open();
+    newcomer.connect_to(Port::Cluster).call("FLUSHALL").ok();
+    let mut client = a.connect_to(Port::Cluster);
+    client.send("FLUSHALL");
+    a.wait_for_info("annulet_commands_waiting", 1);
+    commit.release();
+    client.read().ok();
+    cluster::settle();
+    assert_key_count(0);
+}
+
+#[test]
 fn what_was_flushed_in_the_middle_of_a_join_does_not_come_back() {
     let [a, _] = cluster::start();
     fill(a, 20_000);
