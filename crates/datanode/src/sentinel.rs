@@ -10,6 +10,7 @@
 //! | `events` | what a subscriber is told when its master changes |
 //! | `directory` | the state of the cluster that all connections share, and the tasks that keep it current |
 //! | `switch` | how a node stops its clients and gives them new masters in a planned change |
+//! | `idle_clients` | how a node makes room in a crowded table of assignments |
 //! | `masters` | which node is the master of a client |
 //! | `assignments` | the stored table that keeps a client with its master |
 
@@ -17,6 +18,7 @@ mod assignments;
 mod connection;
 mod directory;
 mod events;
+mod idle_clients;
 mod masters;
 mod subcommands;
 mod switch;

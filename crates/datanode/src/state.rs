@@ -17,6 +17,7 @@ pub(crate) mod mode_switch;
 pub(crate) mod near_cache;
 pub(crate) mod network;
 pub(crate) mod scripts;
+pub(crate) mod sentinel_switches;
 pub(crate) mod settings;
 pub(crate) mod slots;
 pub(crate) mod stall;

@@ -314,6 +314,39 @@ fn a_dead_node_is_not_named_while_its_slots_wait_for_it() {
 }
 
 #[test]
+fn addresses_that_only_ask_displace_no_client_and_make_room_for_new_ones() {
+    let mut cluster = Cluster::start_with(1, &[SENTINEL_PORTS]);
+    let port = cluster.ports()[0];
+    let connect = |address| {
+        assert_eq!(master(port, address, "mymaster"), Some(port));
+        let mut client = Client::connect_from(address, port).expect("connected");
+        assert_eq!(client.call(&["PING"]).text(), "PONG");
+        client
+    };
+    let _early = connect(APPLICATION);
+    wait_until_stored(&cluster);
+    for address in (1..=130).map(|number| Ipv4Addr::new(127, 0, 3, number)) {
+        let mut idle = Client::connect_from(address, port + SENTINEL).expect("connected");
+        for number in 0..16 {
+            idle.call(&["SENTINEL", "MASTER", &format!("mymaster-db{number}")]);
+        }
+    }
+    wait_until_stored(&cluster);
+    let latecomer = Ipv4Addr::new(127, 0, 2, 2);
+    let _late = connect(latecomer);
+    wait_until_stored(&cluster);
+    // Only a client that is in the table is told of its new master in a drain.
+    let successor = cluster.add_node();
+    cluster.settle();
+    let subscribers = [APPLICATION, latecomer].map(|it| subscribe(successor, it));
+    let drain = cluster.annulet(&["drain", &address(port)]);
+    assert!(drain.status.success(), "{}", text(&drain));
+    for mut subscriber in subscribers {
+        assert_eq!(next_switch(&mut subscriber, "mymaster"), [port, successor]);
+    }
+}
+
+#[test]
 fn the_ports_of_a_new_cluster_agree_from_their_first_answer() {
     let cluster = Cluster::start_with(3, &[SENTINEL_PORTS]);
     let ports = cluster.ports();

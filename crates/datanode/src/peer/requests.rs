@@ -16,6 +16,7 @@ pub(crate) mod probe;
 mod read_leases;
 mod request;
 pub(crate) mod scripts;
+mod sentinel;
 mod status;
 
 pub(crate) use self::disk::DiskRequest;
@@ -23,6 +24,7 @@ pub(crate) use self::keyspace::{ApplyCopy, CountDatabases, Gather, GatherPart, S
 pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
 pub(crate) use self::read_leases::{AcquireLeases, LeasedRead, RecallLeases, RenewLeases};
 pub(crate) use self::request::PeerRequest;
+pub(crate) use self::sentinel::AnnounceSwitch;
 pub(crate) use self::status::{AppliedVersion, CheckSettings, CountReplicas};
 
 #[cfg(test)]

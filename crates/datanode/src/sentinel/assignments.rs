@@ -56,7 +56,7 @@ impl IncarnationTag {
     }
 }
 
-/// The master of each group of clients, the oldest assignment first.
+/// The master of each group of clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Assignments(IndexMap<ClientGroup, IncarnationTag>);
 
@@ -103,12 +103,15 @@ impl Assignments {
         self.0.iter().map(|(group, master)| (*group, *master))
     }
 
-    /// Assigns a master to a group. A full table forgets its oldest assignment.
+    /// Returns whether the table is so full that idle clients have to leave it.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.len() > CLIENTS_MAX / 4 * 3
+    }
+
+    /// Assigns a master to a group. A full table takes no new group.
     pub(super) fn insert(&mut self, group: ClientGroup, master: IncarnationTag) {
-        self.0.shift_remove(&group);
-        self.0.insert(group, master);
-        if self.0.len() > CLIENTS_MAX {
-            self.0.shift_remove_index(0);
+        if self.len() < CLIENTS_MAX || self.0.contains_key(&group) {
+            self.0.insert(group, master);
         }
     }
 
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_fits_its_setting_and_forgets_the_oldest_assignments() {
+    fn a_full_table_fits_its_setting_and_displaces_no_assignment() {
         let group = |number: usize| ClientGroup {
             address: Ipv6Addr::from_bits(u128::MAX - number as u128).into(),
             service: Service::Database(15),
@@ -140,9 +143,11 @@ mod tests {
         (0..CLIENTS_MAX).for_each(|number| table.insert(group(number), master));
         assert_eq!(table.encode().len(), CLIENTS_MAX * LINE_BYTES_MAX);
 
-        table.insert(group(0), master);
-        table.insert(ClientGroup { service: Service::AnyNode, ..group(0) }, master);
-        assert_eq!([0, 1, 2].map(|it| table.get(group(it))), [Some(master), None, Some(master)]);
+        let successor = IncarnationTag(1);
+        table.insert(group(1), successor);
+        table.insert(group(CLIENTS_MAX), master);
+        let stored = [0, 1, CLIENTS_MAX].map(|it| table.get(group(it)));
+        assert_eq!(stored, [Some(master), Some(successor), None]);
         assert_eq!(Assignments::decode(&table.encode()), table);
     }
 }

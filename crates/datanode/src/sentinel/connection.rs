@@ -97,6 +97,9 @@ impl Socket {
             _ = self.changes.changed() => None,
             request = self.reader.next() => Some(request),
         };
+        if request.is_some() {
+            connection.sentinel.until_current(connection.client).await?;
+        }
         let masters = Arc::clone(&self.changes.borrow());
         // An error reply would not do: some clients try their next Sentinel only after a closed connection.
         if masters.members.is_empty() {

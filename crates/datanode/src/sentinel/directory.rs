@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_net::ConnectionLimiter;
 use annulet_net::tls::TlsAcceptor;
+use annulet_net::{ConnectionLimiter, clock};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -25,6 +25,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(1);
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before assignments are sent again, after a conflict with another node or an error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a client that is being switched waits for this port to learn its new master.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// About the most memory that a connection takes, in bytes.
 const CONNECTION_BYTES: usize = 32 << 10;
 /// The port takes this many connections even if memory and open files are scarce.
@@ -109,8 +111,10 @@ impl Sentinel {
             let is_assigned = asked == Some(service) || stored.or(local).is_some();
             if is_assigned {
                 previous.insert(service, tag);
-                // A forgotten client is stored again only when it has to move, or a full table would never come to rest.
-                let stays = named == Some(tag) && masters.successor(group, tag).is_none();
+                // A forgotten client is stored again only when it asks or has to move, or a crowded table would never come to rest.
+                let stays = asked != Some(service)
+                    && named == Some(tag)
+                    && masters.successor(group, tag).is_none();
                 if stored != Some(tag) && !stays {
                     unstored.insert(group, tag);
                     self.assigned.notify_one();
@@ -120,6 +124,17 @@ impl Sentinel {
             Some(NamedMaster { name, member, is_assigned })
         };
         Service::all().filter_map(name).collect()
+    }
+
+    /// Waits while another port may have named a newer master to the client at `address`. Returns `None` after [`SWITCH_TIMEOUT`]: the
+    /// connection then has to close, so that the client asks another port.
+    pub(super) async fn until_current(&self, address: IpAddr) -> Option<()> {
+        let switches = &self.node.clients.sentinel_switches;
+        let is_current = |masters: &Arc<Masters>| {
+            !switches.is_outdated(address, masters.stored_version, clock::boot_millis())
+        };
+        let mut changes = self.masters.subscribe();
+        timeout(SWITCH_TIMEOUT, changes.wait_for(is_current)).await.ok()?.ok().map(drop)
     }
 
     /// Returns the number of assignments that the NameNode has not stored yet.
@@ -168,9 +183,11 @@ impl Sentinel {
             };
             tracing::warn!("the Sentinel port closes its connections for now: {reason}");
         }
+        let version = masters.stored_version;
         if masters != *before {
             self.masters.send_replace(Arc::new(masters));
         }
+        self.node.clients.sentinel_switches.forget_before(version);
     }
 
     /// Sends new assignments to the NameNode, which publishes them to all nodes.
@@ -183,6 +200,11 @@ impl Sentinel {
                 self.assigned.notified().await;
                 continue;
             };
+            if table == *masters.stored {
+                // The table is full until the masters have removed their idle clients.
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
             let change = ConfigChange::of_sentinel_clients(table.encode(), masters.stored_version);
             let outcome = change_cluster(&self.node, change).await;
             let is_stored = matches!(outcome, Ok(ChangeOutcome::Applied));

@@ -24,6 +24,7 @@ use self::graceful_close::GracefulClose;
 use self::reply_credit::CreditPool;
 use self::unblock::BlockState;
 use super::buffer_budget::BufferBudget;
+use super::sentinel_switches::SentinelSwitches;
 
 /// Ids begin at a random number, so that one does not name a client of another node. They stay exact as numbers of JavaScript.
 const FIRST_ID_MAX: u64 = 1 << 49;
@@ -137,6 +138,8 @@ pub(crate) struct Clients {
     pub(crate) pause: pause::PauseState,
     /// Makes large requests wait while the buffers are short of memory.
     pub(crate) admission: BufferAdmission,
+    /// The planned switches of Sentinel clients that other masters have announced.
+    pub(crate) sentinel_switches: SentinelSwitches,
     issued: AtomicU64,
     /// The setting `maxclients`.
     max: AtomicUsize,
@@ -177,6 +180,7 @@ impl Clients {
         Self {
             pause: pause::PauseState::default(),
             admission: BufferAdmission::default(),
+            sentinel_switches: SentinelSwitches::default(),
             issued: AtomicU64::new(random::u64() % FIRST_ID_MAX),
             max: AtomicUsize::new(clients_max.min(ceiling)),
             ceiling,

@@ -14,8 +14,8 @@ use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
 use crate::peer::requests::{
-    AcquireLeases, AppliedVersion, ApplyCopy, CheckSettings, CountDatabases, CountReplicas,
-    DiskRequest, Gather, PeerRequest, RecallLeases, RenewLeases, Scan, codec,
+    AcquireLeases, AnnounceSwitch, AppliedVersion, ApplyCopy, CheckSettings, CountDatabases,
+    CountReplicas, DiskRequest, Gather, PeerRequest, RecallLeases, RenewLeases, Scan, codec,
 };
 
 /// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
@@ -31,6 +31,7 @@ pub(super) fn serve(
 ) -> Option<()> {
     let serve = match call.name {
         AcquireLeases::NAME => serve_as::<AcquireLeases>,
+        AnnounceSwitch::NAME => serve_as::<AnnounceSwitch>,
         AppliedVersion::NAME => serve_as::<AppliedVersion>,
         ApplyCopy::NAME => serve_as::<ApplyCopy>,
         CheckSettings::NAME => serve_as::<CheckSettings>,

@@ -81,6 +81,18 @@ impl Clients {
         self.open.lock().clients.values().filter(|client| !client.is_closing()).count()
     }
 
+    /// Returns the addresses of the authenticated connections that a [`ClientHold`] could include.
+    pub(crate) fn holdable_addresses(&self) -> BTreeSet<IpAddr> {
+        let open = self.open.lock();
+        let clients = open.clients.values().filter(|it| it.graceful_close.is_holdable.load(SeqCst));
+        let address = |client: &Client| {
+            let session = client.session();
+            let remote = session.remote.parse::<SocketAddr>().ok();
+            remote.filter(|_| session.authenticated).map(|it| it.ip().to_canonical())
+        };
+        clients.filter_map(|client| address(client)).collect()
+    }
+
     /// Lets holds include a new connection, before it reads its first request. If its address is held now, it runs no command.
     pub(crate) fn make_holdable(&self, client: &Client) {
         let open = self.open.lock();

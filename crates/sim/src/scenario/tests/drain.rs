@@ -1,6 +1,7 @@
 //! A node leaves. The tests with real processes cover the ways to ask for that: the drain port, `annulet drain` and SIGTERM.
 
 use super::*;
+use crate::scenario::runner::step_until;
 
 #[test]
 fn only_the_slots_of_the_leaver_move() {
@@ -114,4 +115,30 @@ fn ten_joins_and_drains_in_a_row_overlap_and_no_client_notices() {
     for node in cluster::nodes() {
         assert_holds(node, &keys);
     }
+}
+
+#[test]
+fn a_sentinel_port_that_hears_of_a_switch_late_does_not_name_the_old_master_again() {
+    let nodes: [Node; 3] = cluster::with().setting("sentinel_listen", "0.0.0.0:26379").start();
+    let sentinel = |node: Node| Connection::open(&format!("{}:26379", node.name()));
+    let master_at = |node| {
+        let reply = sentinel(node)?.try_call("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")?;
+        nodes.into_iter().find(|it| it.name() == reply.item(0).text())
+    };
+    let old = step_until("the port answers", || master_at(nodes[0]));
+    wait_until("the master is stored", || {
+        let info = sentinel(nodes[0]).expect("open").call("INFO").text();
+        info.contains("sentinel_unstored_clients:0")
+    });
+    cluster::settle();
+    let others = Vec::from_iter(nodes.into_iter().filter(|it| *it != old));
+    let [prompt, late] = others[..] else { panic!("three nodes") };
+
+    let trap = Trap::set(NAMENODE, late, "CONFIG");
+    old.begin_drain();
+    let frame = trap.wait();
+    let new = step_until("a port has switched", || master_at(prompt).filter(|it| *it != old));
+    assert_eq!(master_at(late), None, "the connection is closed, so the client asks another port");
+    frame.release();
+    assert_eq!(step_until("the late port answers", || master_at(late)), new);
 }
