@@ -63,6 +63,7 @@ datanode:
     threads: 2
     # How long a pod that is removed may take to migrate its keys.
     drain_timeout_s: 600
+    # A full pod evicts only keys with an expiry time. For a pure cache, add `maxmemory_policy: allkeys-lru`.
     # Keeps job queues from being evicted, even if you add a `maxmemory_policy` for the cache.
     unsharded_maxmemory_policy: noeviction
   # Default: spread over zones where that is possible.

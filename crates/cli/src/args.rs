@@ -150,6 +150,9 @@ pub(crate) struct InitArgs {
     /// The databases to spread over all machines: 0 if database 0 is a cache, or none if it must behave like a single Redis [default: ask]
     #[arg(long, value_name = "LIST")]
     pub(crate) sharded_databases: Option<ShardedDatabases>,
+    /// Let a full machine evict any key of a sharded database (allkeys-lru), and not only keys with an expiry time
+    #[arg(long)]
+    pub(crate) pure_cache: bool,
     /// The directory in which each machine keeps its data
     #[arg(long, value_name = "DIR", default_value = "/var/lib/annulet")]
     pub(crate) data_dir: String,

@@ -241,7 +241,7 @@ def full_target(setup):
     source.pipeline([*(["SET", number, noise(50_000)] for number in range(900)), ["SAVE"]])
     nodes = [resp.Connection(port) for port in setup.cluster.nodes]
     for node in nodes:
-        node.query("CONFIG", "SET", "maxmemory", "16mb")
+        node.query("CONFIG", "SET", "maxmemory", "16mb", "maxmemory-policy", "allkeys-lru")
     setup.run("restore", source.rdb, fails_with=["at least", "nothing was changed"])
     source.pipeline([["DEL", *range(640, 900)], ["SAVE"]])
     setup.run("restore", source.rdb, fails_with=["evicted", "incomplete copy"])
@@ -269,7 +269,7 @@ def lost_keys(setup):
     def evict():
         nodes = [resp.Connection(port) for port in setup.cluster.nodes]
         for node in nodes:
-            node.query("CONFIG", "SET", "maxmemory", "8mb")
+            node.query("CONFIG", "SET", "maxmemory", "8mb", "maxmemory-policy", "allkeys-lru")
         until("keys are evicted", lambda: target.query("DBSIZE") < len(keys))
         for node in nodes:
             node.query("CONFIG", "SET", "maxmemory", 0)

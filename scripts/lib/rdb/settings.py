@@ -65,7 +65,7 @@ def listed_differences(setup):
     expect_in(output, "user copy: is missing", "user default: needs a password", "user app: has different passwords",
               "user app: has different permissions", 'timeout: "77" at the source, "0" in annulet',
               'persistence: "log with fsync everysec"', "user extra: exists only in annulet",
-              ' maxmemory-policy: "noeviction" at the source, "allkeys-lru" in annulet')
+              ' maxmemory-policy: "noeviction" at the source, "volatile-lru" in annulet', '"CONFIG SET maxmemory-policy noeviction"')
     expect([word for word in ["sesame", "equal", "unsharded-maxmemory-policy", "#"] if word in output], [])
     output = setup.run("import", source.url.replace("//", "//copy@"), "--once", env=env)
     expect_in(output, "users were not compared", "settings were not compared")

@@ -15,9 +15,18 @@ use crate::error::{CliError, CliResult};
 use crate::output::{ask, print};
 
 const QUESTION: &str = "What will you keep in database 0?
-  1  A cache. Its keys are spread over all machines, and evicted when memory is full.
+  1  A pure cache. Its keys are spread over all machines, and any key may be evicted when memory is full (allkeys-lru).
   2  Job queues, locks, or other data that needs a single Redis. It stays on one machine, with a replica on another.
-You can switch later without downtime. Enter 1 or 2:";
+  3  A cache beside keys that must stay. All keys are spread, and only those with an expiry time may be evicted (volatile-lru).
+You can switch later without downtime. Enter 1, 2 or 3:";
+
+/// What the user has chosen for the databases of the new cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DatabaseChoice {
+    sharded: ShardedDatabases,
+    /// Whether any key of a sharded database may be evicted.
+    is_pure_cache: bool,
+}
 
 pub(crate) fn run(args: &InitArgs) -> CliResult {
     let InitArgs { hosts, files: ClusterFilesArgs { dir, name, .. }, .. } = args;
@@ -53,7 +62,13 @@ pub(crate) fn run(args: &InitArgs) -> CliResult {
             path.display()
         )));
     }
-    files[0].1 = config_file(args, args.sharded_databases.map_or_else(ask_for_mode, Ok)?);
+    let choice = match args.sharded_databases {
+        None if !args.pure_cache => ask_for_choice()?,
+        sharded => {
+            DatabaseChoice { sharded: sharded.unwrap_or_default(), is_pure_cache: args.pure_cache }
+        }
+    };
+    files[0].1 = config_file(args, choice);
     write_all(dir, &files)?;
     let config = ClusterConfig::load(&files[0].0)?;
     print(&next_steps(&config, dir, Some(ca_key_file.as_path()).filter(|_| !args.no_tls)))
@@ -71,23 +86,24 @@ pub(super) fn ca_key_file(args: &ClusterFilesArgs) -> CliResult<PathBuf> {
     }
 }
 
-fn ask_for_mode() -> CliResult<ShardedDatabases> {
+fn ask_for_choice() -> CliResult<DatabaseChoice> {
     let mut question = QUESTION;
     loop {
-        let list = match ask(question).as_deref() {
-            Some("1") => "0",
-            Some("2") => "none",
+        let (list, is_pure_cache) = match ask(question).as_deref() {
+            Some("1") => ("0", true),
+            Some("2") => ("none", false),
+            Some("3") => ("0", false),
             Some(_) => {
-                question = "Enter 1 or 2:";
+                question = "Enter 1, 2 or 3:";
                 continue;
             }
             None => {
                 return Err(CliError::Usage(
-                    "add \"--sharded-databases 0\" if database 0 is a cache, or \"--sharded-databases none\" if it must behave like a single Redis".to_owned(),
+                    "add \"--pure-cache\" if any key of database 0 may be evicted, \"--sharded-databases 0\" if only keys with an expiry time may, or \"--sharded-databases none\" if it must behave like a single Redis".to_owned(),
                 ));
             }
         };
-        return Ok(list.parse().expect("a valid list"));
+        return Ok(DatabaseChoice { sharded: list.parse().expect("a valid list"), is_pure_cache });
     }
 }
 
@@ -96,7 +112,12 @@ pub(super) fn toml_list(hosts: &[String]) -> String {
     toml::Value::from(hosts.to_vec()).to_string()
 }
 
-fn config_file(args: &InitArgs, sharded: ShardedDatabases) -> String {
+fn config_file(
+    args: &InitArgs,
+    DatabaseChoice { sharded, is_pure_cache }: DatabaseChoice,
+) -> String {
+    // The default is not written, because a setting in the file would undo a CONFIG SET at the next start.
+    let comment = if is_pure_cache { "" } else { "# " };
     let hosts = toml_list(&args.hosts);
     let data_dir = toml::Value::from(&*args.data_dir);
     let replicas = usize::from(args.hosts.len() > 1);
@@ -115,6 +136,9 @@ replicas = {replicas}
 
 # The databases that a new cluster spreads over all machines. Later, use "annulet shard" and "annulet unshard".
 sharded_databases = "{sharded}"
+
+# Lets a full machine evict any key of those databases. Without this setting, it evicts only keys with an expiry time.
+{comment}maxmemory_policy = "allkeys-lru"
 
 # Keeps job queues in the other databases from being evicted, even if you set maxmemory_policy for the cache.
 unsharded_maxmemory_policy = "noeviction"

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SHARDED_RULES: &str = "  Its keys are spread over all nodes.
   MULTI is not atomic across slots, and a pipeline keeps its order only within a slot.
   Scripts and WATCH need keys with one {hash tag}.
-  A full node follows maxmemory-policy, which evicts keys by default.";
+  A full node follows maxmemory-policy, which by default evicts keys with an expiry time.";
 const UNSHARDED_RULES: &str = "  Its keys live on one node, and have to fit there.
   Transactions and scripts are atomic with any keys, and a pipeline runs in order.
   A full node follows unsharded-maxmemory-policy, which refuses writes by default.";

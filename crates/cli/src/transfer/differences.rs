@@ -138,8 +138,9 @@ fn differing_settings(
     };
     compare("persistence", persistence(theirs), persistence(ours));
     compare("TLS", tls(theirs), tls(ours));
+    let policy = theirs.get("maxmemory-policy");
     for name in policies {
-        compare(name, theirs.get("maxmemory-policy").cloned(), ours.get(*name).cloned());
+        compare(name, policy.cloned(), ours.get(*name).cloned());
     }
     for setting in Config::settings() {
         let name = setting.name();
@@ -160,7 +161,17 @@ fn differing_settings(
         );
     }
     compare("databases", theirs.get("databases").cloned(), ours.get("databases").cloned());
+    lines.extend(policy.and_then(|policy| policy_proposal(policy, ours, policies)));
     lines
+}
+
+/// Returns the command that sets these `policies` to the source's `policy`, if they differ and annulet has that policy.
+fn policy_proposal(policy: &str, ours: &ConfigValues, policies: &[&str]) -> Option<String> {
+    (Config::setting("maxmemory-policy")?.set)(&mut Config::default(), policy).ok()?;
+    let differing = policies.iter().filter(|name| ours.get(**name).is_some_and(|it| it != policy));
+    let values = String::from_iter(differing.map(|name| format!(" {name} {policy}")));
+    (!values.is_empty())
+        .then(|| format!("To evict keys as the source does, send annulet \"CONFIG SET{values}\"."))
 }
 
 fn persistence(values: &ConfigValues) -> Option<String> {
@@ -176,4 +187,27 @@ fn tls(values: &ConfigValues) -> Option<String> {
         "0" => "off".to_owned(),
         _ => format!("on, with tls-auth-clients {}", values.get("tls-auth-clients")?),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_of_the_source_is_proposed_where_it_differs_and_annulet_has_it() {
+        let names = ["maxmemory-policy", "unsharded-maxmemory-policy"];
+        let ours = pairs(&[names[0], "volatile-lru", names[1], "noeviction"].map(str::to_owned));
+        let proposal = |policy: &str, imported: &[&str]| {
+            let theirs = pairs(&[names[0], policy].map(str::to_owned));
+            let lines = differing_settings(&theirs, &ours, imported);
+            lines.iter().find_map(|it| Some(it.split_once("CONFIG SET ")?.1.replace("\".", "")))
+        };
+        assert_eq!(proposal("noeviction", &names).unwrap(), "maxmemory-policy noeviction");
+        assert_eq!(
+            proposal("allkeys-lfu", &names).unwrap(),
+            "maxmemory-policy allkeys-lfu unsharded-maxmemory-policy allkeys-lfu"
+        );
+        assert_eq!(proposal("volatile-lru", &names[..1]), None);
+        assert_eq!(proposal("newest-first", &names), None);
+    }
 }

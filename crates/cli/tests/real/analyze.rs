@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 
+use crate::compression::start_pure_cache;
 use crate::metrics::page;
 use crate::support::cluster::{Cluster, address, text};
 use crate::support::{Client, Value, unsharded, wait};
@@ -39,7 +40,7 @@ fn read_through(client: &mut Client, random: &mut u64) {
 fn a_full_cache_gains_from_a_node_and_has_no_forecast_after_a_flush_or_a_migration() {
     let limit = ("ANNULET_DATANODE__MAXMEMORY", "4mb");
     let plain = ("ANNULET_DATANODE__COMPRESSION", "false");
-    let mut cluster = Cluster::start_with(1, &[limit, plain]);
+    let mut cluster = start_pure_cache(1, &[limit, plain]);
     let port = cluster.next_port();
     let metrics = cluster.next_port();
     let variables = [limit, plain, ("ANNULET_DATANODE__METRICS_LISTEN", &*address(metrics))];

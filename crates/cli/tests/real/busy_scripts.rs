@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use crate::compression::start_pure_cache;
 use crate::databases::database_owner;
 use crate::support::cluster::{CLUSTER, info, key_of_each};
 use crate::support::{Client, Cluster, Endpoint, Value, resp, unsharded, wait};
@@ -104,7 +105,7 @@ fn a_node_that_is_told_to_stop_leaves_its_endless_scripts_to_the_next_owner_and_
 
 #[test]
 fn the_memory_of_a_script_that_is_rolled_back_evicts_no_key() {
-    let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "64mb")]);
+    let cluster = start_pure_cache(1, &[("ANNULET_DATANODE__MAXMEMORY", "64mb")]);
     let port = cluster.ports()[0];
     let value = "v".repeat(1000);
     let sets: Vec<_> =

@@ -19,6 +19,14 @@ const SMALL_MEMORY: Variable = ("ANNULET_DATANODE__MAXMEMORY", "16mb");
 const KEYS: usize = 15_000;
 const PIPELINE: usize = 100;
 
+/// Starts a cluster that may evict, and therefore compress, every key of database 0.
+pub(crate) fn start_pure_cache(nodes: u16, variables: &[Variable]) -> Cluster {
+    let cluster = Cluster::start_with(nodes, variables);
+    let client = &mut Client::connect(cluster.ports()[0]);
+    assert_eq!(call(client, "CONFIG SET maxmemory-policy allkeys-lru"), Value::ok());
+    cluster
+}
+
 fn mixed(seed: usize) -> u64 {
     (seed as u64 + 1)
         .wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -85,7 +93,7 @@ fn count_checked(port: u16) -> usize {
 
 #[test]
 fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drain() {
-    let mut cluster = Cluster::start_with(2, &[COMPRESSION, ONE_REPLICA, DATA_DIRS]);
+    let mut cluster = start_pure_cache(2, &[COMPRESSION, ONE_REPLICA, DATA_DIRS]);
     let first = cluster.ports()[0];
     // A node that restarts has to find this limit in its data directory.
     assert_eq!(
@@ -112,7 +120,7 @@ fn a_compressed_cache_keeps_its_keys_through_a_join_a_crash_a_restart_and_a_drai
 
 #[test]
 fn a_node_compresses_for_the_replicas_of_an_absent_node_only_after_the_rebuild_delay() {
-    let mut cluster = Cluster::start_with(3, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
+    let mut cluster = start_pure_cache(3, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
     let [first, second, third] = cluster.ports()[..] else { unreachable!("three nodes") };
     fill(&cluster, "");
     cluster.take_node(third).kill();
@@ -129,7 +137,7 @@ fn a_node_compresses_for_the_replicas_of_an_absent_node_only_after_the_rebuild_d
 
 #[test]
 fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary() {
-    let cluster = Cluster::start_with(1, &[COMPRESSION, ("ANNULET_DATANODE__MAXMEMORY", "0")]);
+    let cluster = start_pure_cache(1, &[COMPRESSION, ("ANNULET_DATANODE__MAXMEMORY", "0")]);
     let port = cluster.ports()[0];
     let client = &mut Client::connect(port);
     fill(&cluster, "");
@@ -148,7 +156,7 @@ fn a_lower_limit_compresses_before_it_evicts_and_flushall_drops_the_dictionary()
 
 #[test]
 fn a_hot_value_becomes_plain_and_reads_evict_nothing() {
-    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let cluster = start_pure_cache(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     wait::until("hot keys need no decompression", WITHIN, || {
@@ -161,7 +169,7 @@ fn a_hot_value_becomes_plain_and_reads_evict_nothing() {
 
 #[test]
 fn a_policy_that_evicts_less_is_refused_until_the_plain_values_fit_on_every_node() {
-    let mut cluster = Cluster::start_with(2, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
+    let mut cluster = start_pure_cache(2, &[COMPRESSION, ONE_REPLICA, SMALL_MEMORY]);
     let [small, large] = cluster.ports()[..] else { unreachable!("two nodes") };
     fill(&cluster, " EX 100000");
     let raise = |port| {
@@ -190,10 +198,7 @@ fn a_policy_that_evicts_less_is_refused_until_the_plain_values_fit_on_every_node
 
 #[test]
 fn persist_evicts_other_keys_to_make_room_for_the_plain_value() {
-    let cluster = Cluster::start_with(
-        1,
-        &[COMPRESSION, SMALL_MEMORY, ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru")],
-    );
+    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, " EX 100000");
     let replies = pipeline(&mut Client::connect(port), 0..KEYS, |it| format!("PERSIST k{it}"));
@@ -205,7 +210,7 @@ fn persist_evicts_other_keys_to_make_room_for_the_plain_value() {
 
 #[test]
 fn a_switch_keeps_the_gain_if_the_new_mode_evicts_and_is_refused_otherwise() {
-    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let cluster = start_pure_cache(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     let refused = cluster.annulet(&["unshard", "0", "--yes"]);
@@ -228,7 +233,7 @@ fn a_switch_keeps_the_gain_if_the_new_mode_evicts_and_is_refused_otherwise() {
 
 #[test]
 fn a_node_that_spills_compresses_first_and_then_spills_compressed_values() {
-    let cluster = Cluster::start_with(
+    let cluster = start_pure_cache(
         1,
         &[COMPRESSION, ("ANNULET_DATANODE__MAXMEMORY", "6mb"), (SPILL_MAX, "1gb")],
     );
@@ -241,7 +246,7 @@ fn a_node_that_spills_compresses_first_and_then_spills_compressed_values() {
 
 #[test]
 fn a_node_that_has_missed_a_stricter_policy_keeps_its_keys_within_its_limit() {
-    let mut cluster = Cluster::start_with(1, &[COMPRESSION, DATA_DIRS, SMALL_MEMORY]);
+    let mut cluster = start_pure_cache(1, &[COMPRESSION, DATA_DIRS, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     assert_eq!(call(&mut Client::connect(port), "SAVE"), Value::ok());
@@ -281,7 +286,7 @@ fn transfer(cluster: &Cluster, arguments: &[&str]) -> Output {
 
 #[test]
 fn a_backup_is_restored_into_the_memory_that_it_came_from_unless_its_keys_cannot_be_evicted() {
-    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let cluster = start_pure_cache(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     fill(&cluster, "");
     for arguments in [&["backup"][..], &["restore", "--flush"]] {
@@ -295,7 +300,7 @@ fn a_backup_is_restored_into_the_memory_that_it_came_from_unless_its_keys_cannot
 
 #[test]
 fn a_backup_whose_values_shrink_too_little_is_refused_before_the_flush() {
-    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let cluster = start_pure_cache(1, &[COMPRESSION, SMALL_MEMORY]);
     let port = cluster.ports()[0];
     let set_maxmemory = |limit| {
         assert_eq!(
@@ -316,7 +321,7 @@ fn a_backup_whose_values_shrink_too_little_is_refused_before_the_flush() {
 
 #[test]
 fn a_file_of_redis_is_judged_by_the_plain_length_of_its_live_strings() {
-    let cluster = Cluster::start_with(1, &[COMPRESSION, SMALL_MEMORY]);
+    let cluster = start_pure_cache(1, &[COMPRESSION, SMALL_MEMORY]);
     let length = |bytes: usize| (0x4000 | bytes as u16).to_be_bytes();
     let restore = |keys: usize| {
         let mut file = b"REDIS0011".to_vec();

@@ -20,7 +20,7 @@ fn a_database_that_answers_oom_moves_to_a_node_of_the_same_size_whose_cache_is_f
     wait::until("the limit is known", TIMEOUT, || info(source, "maxmemory") == 16 << 20);
     let value = "v".repeat(50_000);
     for number in 0..600 {
-        assert_eq!(cache.call(&["SET", &number.to_string(), &value]), Value::ok());
+        assert_eq!(cache.call(&["SET", &number.to_string(), &value, "EX", "3600"]), Value::ok());
     }
     let mut queue = Client::connect(unsharded(target));
     let pushed = (0..1000).take_while(|_| !queue.call(&["RPUSH", "jobs", &value]).is_error());

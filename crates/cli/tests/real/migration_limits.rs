@@ -151,14 +151,14 @@ fn an_eviction_policy_applies_to_the_mode_of_the_selected_database_on_every_node
     let ports = cluster.ports();
     let [mut cache, mut queue] = both_modes(ports[0]).map(Client::connect);
     let get = |client: &mut Client, name| texts(client.call(&["CONFIG", "GET", name])).remove(1);
-    assert_eq!(get(&mut cache, "maxmemory-policy"), "allkeys-lru");
+    assert_eq!(get(&mut cache, "maxmemory-policy"), "volatile-lru");
     assert_eq!(get(&mut queue, "maxmemory-policy"), "noeviction");
     assert_eq!(queue.call(&["CONFIG", "SET", "maxmemory-policy", "volatile-lfu"]), Value::ok());
     for port in ports {
         wait::until("every node knows the policy", Duration::from_secs(30), || {
             info_text(unsharded(port), "maxmemory_policy") == "volatile-lfu"
         });
-        assert_eq!(info_text(port, "maxmemory_policy"), "allkeys-lru");
+        assert_eq!(info_text(port, "maxmemory_policy"), "volatile-lru");
     }
     for (client, is_lfu) in [(&mut cache, false), (&mut queue, true)] {
         assert_eq!(client.call(&["SET", "key", "value"]), Value::ok());
@@ -170,4 +170,26 @@ fn an_eviction_policy_applies_to_the_mode_of_the_selected_database_on_every_node
         assert_eq!(get(&mut cache, "maxmemory-policy"), policy);
         assert_eq!(get(&mut cache, "unsharded-maxmemory-policy"), "volatile-lfu");
     }
+}
+
+#[test]
+fn by_default_a_full_cache_evicts_no_queue_and_its_oom_names_the_policy_that_helps() {
+    let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "8mb")]);
+    let mut client = Client::connect(cluster.ports()[0]);
+    assert_eq!(client.call(&["RPUSH", "queue", "job"]), Value::Integer(1));
+    for number in 0..500 {
+        assert_eq!(client.call(&["SET", &name(number), &value(number), "EX", "3600"]), Value::ok());
+    }
+    let mut set = |number| client.call(&["SET", &name(number), &value(number)]);
+    let refusal = (500..1000).map(&mut set).find(Value::is_error).expect("a refusal").text();
+    assert!(refusal.starts_with("OOM command not allowed when used memory > 'maxmemory'. "));
+    assert_eq!(client.call(&["LLEN", "queue"]), Value::Integer(1));
+
+    let advice = refusal.split('"').nth(1).expect("a command");
+    assert_eq!(advice, "CONFIG SET maxmemory-policy allkeys-lru");
+    assert_eq!(client.call(&Vec::from_iter(advice.split(' '))), Value::ok());
+    for number in 1000..1200 {
+        assert_eq!(client.call(&["SET", &name(number), &value(number)]), Value::ok());
+    }
+    assert_eq!(info_text(unsharded(cluster.ports()[0]), "maxmemory_policy"), "noeviction");
 }

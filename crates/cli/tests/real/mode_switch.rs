@@ -77,7 +77,7 @@ fn a_switch_keeps_values_of_all_types_with_their_expiry_times_and_consumer_group
         Vec::from_iter(reads.map(|read| call(&mut client, &read)))
     };
     let before = read_all();
-    for (line, sharded) in [("shard 1 --yes", "0,1"), ("unshard 1", "0")] {
+    for (line, sharded) in [("shard 1 --yes", "0,1"), ("unshard 1 --yes", "0")] {
         assert!(succeeds(&cluster, line).contains("keys kept"));
         assert!(read_all() == before, "{line}");
         cluster.restart_all();
@@ -150,6 +150,26 @@ fn a_switch_needs_a_confirmation_for_evictable_keys_and_for_commands_that_would_
     assert!(succeeds(&cluster, "shard 1 --dry-run").contains("recently sent RENAME"));
     assert_modes(&cluster.ports(), "0");
     assert!(succeeds(&cluster, "shard 1 --yes").contains("2 keys kept"));
+}
+
+#[test]
+fn a_switch_needs_a_confirmation_if_a_cache_would_stop_evicting() {
+    let cluster = Cluster::start(2);
+    let client = &mut Client::connect(cluster.ports()[0]);
+    for (command, asks) in [
+        ("RPUSH queue job", false),
+        ("SET page text EX 3600", true),
+        ("CONFIG SET unsharded-maxmemory-policy volatile-ttl", false),
+        ("DEL page", false),
+        ("CONFIG SET maxmemory-policy allkeys-lru", true),
+    ] {
+        assert!(!call(client, command).is_error());
+        let plan = succeeds(&cluster, "unshard 0 --dry-run");
+        assert_eq!(plan.contains("stops evicting"), asks, "{command}: {plan}");
+    }
+    assert!(fails(&cluster, "unshard 0").contains("add --yes"));
+    assert_modes(&cluster.ports(), "0");
+    assert!(succeeds(&cluster, "unshard 0 --yes").contains("1 key kept"));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::compression::start_pure_cache;
 use crate::database_modes::{call, count_keys};
 use crate::databases::database_owner;
 use crate::support::cluster::{
@@ -32,7 +33,7 @@ fn total(cluster: &Cluster, field: &str) -> u64 {
 fn a_full_cache_with_replicas_evicts_and_its_replicas_have_the_same_keys() {
     const LIMIT: u64 = 8 << 20;
     let limit = ("ANNULET_DATANODE__MAXMEMORY", "8mb");
-    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT, limit]);
+    let mut cluster = start_pure_cache(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT, limit]);
     let ports = cluster.ports();
     let mut client = Client::connect(ports[0]);
     let value = "x".repeat(2000);

@@ -199,6 +199,11 @@ fn init_needs_a_mode_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
     // Queues stay unevictable when a policy for the cache is added.
     let settings = fs::read_to_string(cluster.path("annulet-cluster/annulet.toml")).unwrap();
     assert!(settings.contains("\nunsharded_maxmemory_policy = \"noeviction\"\n"));
+    assert!(!settings.contains("\nmaxmemory_policy"));
+    cluster.succeed(&["init", "a", "--dir", "cache", "--pure-cache"]);
+    let settings = fs::read_to_string(cluster.path("cache/annulet.toml")).unwrap();
+    assert!(settings.contains("\nmaxmemory_policy = \"allkeys-lru\"\n"));
+    assert!(settings.contains("\nsharded_databases = \"0\"\n"));
     let again = ["init", "a", "--sharded-databases", "0"];
     assert_fails(&mut cluster.command(&again), "nothing was written");
     let wrong_key = ["renew", "--add", "127.0.0.3", "--ca-key-file", "annulet-cluster/etcd.key"];

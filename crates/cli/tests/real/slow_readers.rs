@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::compression::start_pure_cache;
 use crate::support::cluster::{Cluster, info, key_of_each};
 use crate::support::resp::request;
 use crate::support::{Client, Value, unsharded, wait};
@@ -217,7 +218,7 @@ fn pipelines_and_mgets_of_large_values_on_several_nodes_take_turns_and_keep_thei
 
 #[test]
 fn large_replies_arrive_through_every_node_and_evict_nothing() {
-    let cluster = Cluster::start(2);
+    let cluster = start_pure_cache(2, &[]);
     let ports = cluster.ports();
     let mut cache = Client::connect(ports[0]);
     assert_eq!(cache.call(&["CONFIG", "SET", "maxmemory", "32mb"]), Value::ok());

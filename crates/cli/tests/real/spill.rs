@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use crate::compression::start_pure_cache;
 use crate::persistence::{read_all_types, write_twice};
 use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
 use crate::support::resp::request;
@@ -365,7 +366,7 @@ fn writes_do_not_starve_while_other_clients_load_values_as_fast_as_they_are_spil
 
 #[test]
 fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
-    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let cluster = start_pure_cache(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];
     let filler = "k".repeat(8000);
     // Large keys, since they cannot be spilled.
@@ -433,7 +434,7 @@ fn commands_that_need_no_value_read_no_disk() {
 
 #[test]
 fn a_full_disk_falls_back_to_the_policy_of_each_mode() {
-    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, SMALL_DISK]);
+    let cluster = start_pure_cache(1, &[SMALL_MEMORY, SMALL_DISK]);
     let port = cluster.ports()[0];
     assert!(each(port, 0..2 * KEYS, set).iter().all(|reply| *reply == Value::ok()));
     let kept = Client::connect(port).call(&["DBSIZE"]).integer() as usize;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::compression::start_pure_cache;
 use crate::support::cluster::key_of_each;
 use crate::support::{Client, Cluster, Value, unsharded, wait};
 
@@ -41,7 +42,7 @@ fn a_transaction_may_be_larger_than_64_mib() {
 
 #[test]
 fn a_transaction_evicts_what_it_needs_in_a_full_cache() {
-    let cluster = Cluster::start(1);
+    let cluster = start_pure_cache(1, &[]);
     let mut client = Client::connect(cluster.ports()[0]);
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "64mb"]), Value::ok());
     let page = "x".repeat(10_000);

@@ -26,6 +26,9 @@ pub struct Measurement {
     pub has_hidden_keys: bool,
     /// The member's eviction policy for the new mode, if it evicts keys that the policy for the old mode keeps.
     pub evicting_policy: Option<String>,
+    /// The member's eviction policy for the new mode, if the database is a cache and that policy keeps keys that are evictable now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeping_policy: Option<String>,
     /// A recent command of the member's clients that a sharded database would refuse, or would not run atomically.
     pub cross_slot_command: Option<String>,
     /// Whether the member's clients have recently run scripts in the database, if it is unsharded.
@@ -99,6 +102,13 @@ pub(crate) fn check_capacity(
     for policy in BTreeSet::from_iter(policies) {
         warnings.push(format!(
             "The keys of database {db} become evictable: a full node would delete some of them by the policy {policy}."
+        ));
+    }
+    let policies = members.values().filter_map(|it| it.keeping_policy.as_deref());
+    for policy in BTreeSet::from_iter(policies) {
+        let setting = if is_sharded { "maxmemory-policy" } else { "unsharded-maxmemory-policy" };
+        warnings.push(format!(
+            "Database {db} stops evicting keys that it may evict now, because {setting} is {policy}. A full node would refuse writes with OOM instead."
         ));
     }
     if let Some(command) = members.values().find_map(|it| it.cross_slot_command.as_ref()) {

@@ -9,11 +9,11 @@ pub(crate) enum EvictionPolicy {
     /// No keys: writes that need memory are refused.
     NoEviction,
     /// The keys that are least likely to be used again.
-    #[default]
     AllKeysLru,
     AllKeysLfu,
     AllKeysRandom,
     /// The keys with a deadline that are least likely to be used again.
+    #[default]
     VolatileLru,
     VolatileLfu,
     VolatileRandom,

@@ -151,8 +151,9 @@ annulet_net::settings! {
         /// machine's memory, divided by the number of DataNodes on the machine.
         maxmemory: String = AUTO.into(), maxmemory;
         /// What a node evicts when it reaches `maxmemory`, by the names of Redis. If you set this policy, it applies to all databases,
-        /// unless you also set `unsharded-maxmemory-policy`. The default applies only to sharded databases.
-        maxmemory_policy: String = "allkeys-lru".into(), policy;
+        /// unless you also set `unsharded-maxmemory-policy`. The default applies only to sharded databases, and evicts only keys
+        /// with an expiry time. Set "allkeys-lru" for a pure cache.
+        maxmemory_policy: String = EvictionPolicy::default().name().into(), policy;
         /// The eviction policy for unsharded databases. If you set only `maxmemory-policy`, they use that policy. Set "noeviction" for job
         /// queues, so that no job is evicted.
         unsharded_maxmemory_policy: String = "noeviction".into(), policy;

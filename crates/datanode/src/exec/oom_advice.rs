@@ -1,30 +1,49 @@
-//! Appends advice to the `-OOM` errors of an unsharded database, if other nodes have room (docs/decisions/0091).
+//! Appends advice to `-OOM` errors, if one command would make room (docs/decisions/0091).
 
 use annulet_resp::Error;
 use annulet_store::Db;
 
 use crate::node::Node;
 
-/// The advice to shard a database, if there is one.
+/// What an operator can do about an `-OOM`, besides adding memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct OomAdvice {
-    database_to_shard: Option<u8>,
+pub(super) enum OomAdvice {
+    /// No command would make room.
+    None,
+    /// Sharding this database would use the free memory of other nodes.
+    Shard(u8),
+    /// The sharded databases evict only keys with an expiry time, and could evict all keys.
+    EvictAllKeys {
+        /// Whether a new `maxmemory-policy` would apply to the unsharded databases too.
+        has_single_policy: bool,
+    },
 }
 
 impl OomAdvice {
     /// Returns the advice for a command in `db` that this node refuses.
     #[cold]
     pub(super) fn new(node: &Node, db: Db) -> Self {
-        let advised = *node.network.database_to_shard.lock();
-        Self { database_to_shard: advised.filter(|_| db.is_unsharded()) }
+        if db.is_unsharded() {
+            node.network.database_to_shard.lock().map_or(Self::None, Self::Shard)
+        } else if node.memory.policy(db.kind()).rule().is_some_and(|rule| rule.volatile_only) {
+            Self::EvictAllKeys { has_single_policy: node.settings.initial.has_single_policy }
+        } else {
+            Self::None
+        }
     }
 
     /// Appends the advice to an error. The text of Redis stays at the start, where clients look for it.
     #[cold]
     pub(super) fn append_to(self, error: Error) -> Error {
-        let Some(db) = self.database_to_shard else { return error };
-        Error::Other(format!(
-            "{error} Other nodes have room, but database {db} is unsharded: if it is a cache, spread it with \"annulet shard {db}\""
-        ))
+        Error::Other(match self {
+            Self::None => return error,
+            Self::Shard(db) => format!(
+                "{error} Other nodes have room, but database {db} is unsharded: if it is a cache, spread it with \"annulet shard {db}\""
+            ),
+            Self::EvictAllKeys { has_single_policy } => format!(
+                "{error} Only keys with an expiry time are evicted: if all {}databases are pure caches, send \"CONFIG SET maxmemory-policy allkeys-lru\"",
+                if has_single_policy { "" } else { "sharded " }
+            ),
+        })
     }
 }

@@ -194,7 +194,8 @@ mod tests {
     /// A write on another thread decides by this state whether it gets `-OOM`, and may read the state at any later time.
     #[tokio::test]
     async fn a_round_that_has_found_keys_leaves_the_state_of_the_last_failed_round() {
-        let config = Config { maxmemory: "8mb".into(), ..Config::default() };
+        let maxmemory_policy = "allkeys-lru".into();
+        let config = Config { maxmemory: "8mb".into(), maxmemory_policy, ..Config::default() };
         let (member, _peer) = Member::new(1, config);
         member.configure(&[&member], &decision(&Slot::all().collect(), 1, Some(&member), &[]));
         let memory = &member.node.memory;

@@ -149,6 +149,19 @@ impl Memory {
             .then(|| self.policy(new.kind()).name())
     }
 
+    /// Returns the name of the eviction policy for the other mode of `old`, if it keeps keys that the present policy evicts.
+    /// A database without keys that expire is no cache, unless its policy evicts all keys.
+    pub(crate) fn less_evicting_policy(
+        &self,
+        old: Db,
+        has_volatile_keys: bool,
+    ) -> Option<&'static str> {
+        let new = old.in_other_mode();
+        let is_cache = has_volatile_keys || self.evictable_keys(old) == EvictableKeys::All;
+        (self.max() > 0 && is_cache && self.evictable_keys(new) < self.evictable_keys(old))
+            .then(|| self.policy(new.kind()).name())
+    }
+
     fn evictable_keys(&self, db: Db) -> EvictableKeys {
         EvictableKeys::of(self.policy(db.kind()).rule())
     }

@@ -198,11 +198,13 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
     let mut new_bytes = vec![0; SLOT_COUNT];
     let mut unspillable_bytes = vec![0; SLOT_COUNT];
     let mut spillable_bytes = vec![0; SLOT_COUNT];
+    let mut has_volatile_keys = false;
     let mut time_slice = TimeSlice::new();
     for slot in owned_slots(node, view) {
         let stats = node.slots.stats(slot);
         measured.has_hidden_keys |= stats.database(new).keys > 0;
         measured.keys += stats.database(old).keys;
+        has_volatile_keys |= stats.database(old).expires > 0;
         let mut next = Some(0).filter(|_| stats.database(old).keys > 0);
         while let Some(position) = next {
             let mut guard = copy::lock(node, slot).await?;
@@ -246,6 +248,7 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         new_bytes: by_node(&new_bytes),
         unspillable_bytes: by_node(&unspillable_bytes),
         evicting_policy: node.memory.more_evicting_policy(old).map(str::to_owned),
+        keeping_policy: node.memory.less_evicting_policy(old, has_volatile_keys).map(str::to_owned),
         capacity: node.memory.begin_copy(old),
         ..measured
     })

@@ -18,6 +18,14 @@ use crate::state::memory_levels as levels;
 
 const LIMIT: u64 = 8_000_000;
 
+fn pure_cache() -> Config {
+    Config {
+        maxmemory: LIMIT.to_string(),
+        maxmemory_policy: "allkeys-lru".into(),
+        ..Config::default()
+    }
+}
+
 #[tokio::test]
 async fn a_node_that_evicts_nothing_refuses_writes_for_its_keys_and_not_for_unused_pages() {
     let member = Member::with(Config {
@@ -47,7 +55,7 @@ async fn a_node_that_evicts_nothing_refuses_writes_for_its_keys_and_not_for_unus
 
 #[tokio::test]
 async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
-    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let member = Member::with(pure_cache());
     let node = &member.node;
     let put = |db: Db, key: &[u8], value: &[u8]| {
         let mut guard = node.slots.keyspace().lock(db.slot_of(key));
@@ -71,7 +79,7 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
 
 #[tokio::test]
 async fn no_key_is_evicted_for_the_holes_of_a_switch() {
-    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let member = Member::with(pure_cache());
     let memory = &member.node.memory;
     let db = Db::default();
     let mut guard = member.node.slots.keyspace().lock(db.slot_of(b"key"));
@@ -108,7 +116,7 @@ fn shares(node: &Node) -> [u64; 2] {
 
 #[tokio::test]
 async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_writes() {
-    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let member = Member::with(pure_cache());
     let node = &member.node;
     let queue = Db::unsharded(0).expect("a database");
     assert_eq!(overfill(node, Db::default()), 0);
@@ -123,7 +131,7 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
 
 #[tokio::test]
 async fn two_kinds_of_databases_that_evict_share_the_memory_and_refuse_nothing() {
-    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let member = Member::with(pure_cache());
     let node = &member.node;
     let unsharded = Db::unsharded(1).expect("a database");
     node.memory.set_policy(DbKind::Unsharded, "allkeys-lru");
@@ -210,7 +218,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
 
 #[tokio::test]
 async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_writes() {
-    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let member = Member::with(pure_cache());
     let node = &member.node;
     let db = Db::unsharded(1).expect("a database");
     node.memory.set_policy(DbKind::Unsharded, "allkeys-lru");
@@ -476,7 +484,7 @@ async fn the_search_for_expired_keys_rests_after_a_round_that_has_freed_little()
 
 #[tokio::test]
 async fn compression_is_due_before_a_nearly_full_node_would_evict_even_after_many_reads() {
-    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let member = Member::with(pure_cache());
     let memory = &member.node.memory;
     let keyspace = member.node.slots.keyspace();
     let db = Db::default();

@@ -59,7 +59,7 @@ fn one_eviction_policy_applies_to_all_databases() {
             "",
             ["allkeys-lfu", "noeviction"],
         ),
-        ("weight = 1", "--port 9 --bind ::1 --data-dir /d", ["allkeys-lru", "noeviction"]),
+        ("weight = 1", "--port 9 --bind ::1 --data-dir /d", ["volatile-lru", "noeviction"]),
         ("maxmemory_policy = 'allkeys-lru'", "", ["allkeys-lru", "allkeys-lru"]),
         ("", "--maxmemory-policy volatile-lru", ["volatile-lru", "volatile-lru"]),
         (

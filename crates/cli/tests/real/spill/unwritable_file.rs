@@ -9,8 +9,7 @@ use crate::support::cluster::key_of_each;
 
 #[test]
 fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
-    let volatile = ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru");
-    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK, volatile]);
+    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];
     each(port, 0..KEYS, |number| [set(number), vec!["EX".into(), "10000".into()]].concat());
     break_disk(&mut cluster, port, true);
@@ -46,7 +45,7 @@ fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
 
 #[test]
 fn an_owner_evicts_no_spilled_key_for_a_replica_whose_disk_fails() {
-    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK, ONE_REPLICA]);
+    let mut cluster = start_pure_cache(2, &[SMALL_MEMORY, LARGE_DISK, ONE_REPLICA]);
     let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
     // All keys have the healthy owner, so only that node evicts.
     let tag = &key_of_each(&cluster)[&healthy];
@@ -67,7 +66,7 @@ fn an_owner_evicts_no_spilled_key_for_a_replica_whose_disk_fails() {
 
 #[test]
 fn slots_migrate_to_a_node_only_when_its_disk_works_again() {
-    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let mut cluster = start_pure_cache(2, &[SMALL_MEMORY, LARGE_DISK]);
     let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
     fill(healthy);
     break_disk(&mut cluster, failing, true);
@@ -93,7 +92,7 @@ fn fill_and_break(cluster: &mut Cluster, port: u16) {
 
 #[test]
 fn a_node_keeps_trying_its_failing_disk_when_it_has_nothing_to_spill() {
-    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let mut cluster = start_pure_cache(2, &[SMALL_MEMORY, LARGE_DISK]);
     let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
     break_disk(&mut cluster, failing, true);
     each(healthy, 0..KEYS, set);
@@ -119,7 +118,7 @@ fn assert_database_survives_sigterm(cluster: &mut Cluster, survivor: u16, keys: 
 
 #[test]
 fn a_node_with_a_failing_disk_takes_the_slots_that_sigterm_would_lose() {
-    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let mut cluster = start_pure_cache(2, &[SMALL_MEMORY, LARGE_DISK]);
     let failing = database_owner(&cluster, 2);
     fill_and_break(&mut cluster, failing);
     assert_database_survives_sigterm(&mut cluster, failing, KEYS / 10);
@@ -129,7 +128,7 @@ fn a_node_with_a_failing_disk_takes_the_slots_that_sigterm_would_lose() {
 fn after_sigterm_a_database_that_needs_a_disk_goes_to_the_node_that_has_one() {
     // Either other node may be the preferred target, so each fails in turn.
     for index in 0..2 {
-        let mut cluster = Cluster::start_with(3, &[SMALL_MEMORY, LARGE_DISK]);
+        let mut cluster = start_pure_cache(3, &[SMALL_MEMORY, LARGE_DISK]);
         let owner = database_owner(&cluster, 1);
         let mut others = cluster.ports().into_iter().filter(|port| *port != owner);
         let failing = others.nth(index).expect("three nodes");
@@ -141,7 +140,7 @@ fn after_sigterm_a_database_that_needs_a_disk_goes_to_the_node_that_has_one() {
 
 #[test]
 fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
-    let mut cluster = Cluster::start_with(3, &[SMALL_MEMORY, LARGE_DISK]);
+    let mut cluster = start_pure_cache(3, &[SMALL_MEMORY, LARGE_DISK]);
     let [leaving, failing, healthy] = cluster.ports()[..] else { panic!("three nodes") };
     let keys = 2 * KEYS;
     each(healthy, 0..keys, set);
@@ -162,7 +161,7 @@ fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
 #[test]
 fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
     for is_fault_known in [true, false] {
-        let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+        let mut cluster = start_pure_cache(2, &[SMALL_MEMORY, LARGE_DISK]);
         let owner = database_owner(&cluster, 1);
         let failing = database_owner(&cluster, 2);
         let keys = KEYS * 2 / 3;
@@ -186,7 +185,7 @@ fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk
 fn a_restart_fails_instead_of_evicting_what_the_disk_does_not_take() {
     const LARGE_KEYS: usize = 120;
     let memory = (SMALL_MEMORY.0, "16mb");
-    let mut cluster = Cluster::start_with(1, &[memory, LARGE_DISK, DATA_DIRS]);
+    let mut cluster = start_pure_cache(1, &[memory, LARGE_DISK, DATA_DIRS]);
     let port = cluster.ports()[0];
     let large = "v".repeat(1 << 20);
     let mut client = Client::connect(port);

@@ -120,7 +120,8 @@ mod tests {
 
         let policy = EvictionPolicy::VolatileTtl;
         let full = MemoryPressure { excess_bytes: 3, policy, is_full: true, ..Default::default() };
-        let unwritable = MemoryPressure { is_spill_unwritable: true, ..Default::default() };
+        let policy = EvictionPolicy::AllKeysLru;
+        let unwritable = MemoryPressure { policy, is_spill_unwritable: true, ..Default::default() };
         let ack = AckFrame { offset: 1, sent_ms: 2, memory: [full, unwritable] };
         assert_eq!(AckFrame::decode(recorded("ACK", |out| ack.encode(out)).as_args()), Some(ack));
         assert_recorded("policies of ACK", EvictionPolicy::names().as_bytes());

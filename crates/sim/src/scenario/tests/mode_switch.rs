@@ -222,6 +222,7 @@ fn a_switch_is_aborted_when_its_administrator_is_gone() {
 /// Starts three nodes, and fills most of one node with the database, whose keys are evictable. Returns the number of keys.
 fn start_full_cache(options: cluster::ClusterBuilder) -> usize {
     let options = options.setting("unsharded-maxmemory-policy", "allkeys-lru");
+    let options = options.setting("maxmemory-policy", "allkeys-lru");
     let [_, _, _] = options.setting("maxmemory", "2mb").start();
     let (owner, _) = owner_and_other();
     let mut client = client(owner);

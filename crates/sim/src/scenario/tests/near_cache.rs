@@ -170,6 +170,7 @@ fn a_cached_key_is_evicted_only_after_its_lease() {
     let read = format!("STRLEN {key}");
     let mut client = near.connect();
     warm(near, &mut client, &read);
+    far.call("CONFIG SET maxmemory-policy allkeys-lru").ok();
     let limit =
         |bytes| far.connect_to(Port::Cluster).call(["CONFIG", "SET", "maxmemory", bytes]).ok();
     let evict = || {

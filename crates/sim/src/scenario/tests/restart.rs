@@ -171,7 +171,8 @@ fn nodes_that_stop_together_or_without_a_name_node_do_not_wait_and_keep_their_ke
 
 #[test]
 fn a_nearly_full_cache_loses_no_key_when_a_node_crashes_or_is_cut_off_for_a_while() {
-    let [a, b, c] = cluster::with().replicas(1).setting("maxmemory", "2mb").start();
+    let options = cluster::with().replicas(1).setting("maxmemory", "2mb");
+    let [a, b, c] = options.setting("maxmemory-policy", "allkeys-lru").start();
     let mut count = 0;
     while [a, b, c].iter().all(|it| it.info("used_memory") < 1_700_000) {
         count += 2000;
@@ -231,7 +232,8 @@ fn a_node_evicts_nothing_of_the_full_database_that_it_gets_back() {
 
 #[test]
 fn a_node_evicts_nothing_while_its_replicas_hold_expired_values() {
-    let [a, b] = cluster::with().replicas(1).setting("maxmemory", "8mb").start();
+    let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
+    let [a, b] = options.setting("maxmemory-policy", "allkeys-lru").start();
     let key = a.key();
     let mut client = a.connect();
     // One large slot, whose scheduled scans are rare.

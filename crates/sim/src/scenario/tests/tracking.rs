@@ -194,7 +194,7 @@ fn keys_that_expire_are_evicted_or_do_not_fit_the_table_are_invalidated() {
 
     let mut cache = Cache::new(a.connect(), &["BCAST"]);
     fill(&mut cache, &mut writer);
-    writer.call("CONFIG SET maxmemory 2mb").ok();
+    writer.call("CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru").ok();
     cache.wait_until_at_most(25);
 }
 

@@ -221,7 +221,8 @@ async fn what_a_source_declares_takes_no_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict_nothing() {
-    let config = Config { maxmemory: "1000000".to_owned(), ..Config::default() };
+    let maxmemory_policy = "allkeys-lru".to_owned();
+    let config = Config { maxmemory: "1000000".to_owned(), maxmemory_policy, ..Config::default() };
     let source = Member::serving(1, Config::default());
     let target = Member::serving(2, config);
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
@@ -267,7 +268,13 @@ async fn a_full_sync_that_may_not_evict_has_to_fit_beside_the_keys_of_a_cache() 
         Member::serving(1, Config { maxmemory: "32mb".to_owned(), ..Config::default() }).node;
     let db = Db::default();
     let mut guard = node.slots.keyspace().lock(db.slot_of(b"cached"));
-    guard.entries().put(UnixMillis(1), db, b"cached", &vec![0; 20 << 20], None);
+    guard.entries().put(
+        UnixMillis(1),
+        db,
+        b"cached",
+        &vec![0; 20 << 20],
+        Some(UnixMillis(1 << 45)),
+    );
     drop(guard);
     let fits =
         |mebibytes, may_evict| has_room(&node, MigrationKind::FullSync, mebibytes, may_evict);
