@@ -51,6 +51,12 @@ impl AdminClient {
                     CallError::Server(error) if is_unknown_command(&error) => {
                         format!("{address} is {NOT_A_NAMENODE}")
                     }
+                    CallError::Server(_) if !secret::is_given(args.secret_file.as_deref()) => {
+                        format!(
+                            "the NameNode at {address} does not have the default secret of this user: {}",
+                            secret::ADVICE
+                        )
+                    }
                     error => format!("the NameNode at {address} refused: {error}"),
                 })
             })?;
@@ -68,7 +74,7 @@ impl AdminClient {
         };
         let address = args.admin.namenode().to_owned();
         let mut connection = connect_to_leader(&args.admin).await?;
-        // Unlike AUTH, this also succeeds in a cluster without a secret.
+        // Unlike AUTH, this also succeeds in a cluster without a password.
         match connection.call(&["HELLO", "2", "AUTH", user, password]).await {
             Ok(_) => Ok(Self { address, connection }),
             Err(error) => Err(CliError::Failed(format!(

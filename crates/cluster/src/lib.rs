@@ -123,6 +123,7 @@
 //! [`View`]: view::View
 //! [`View::apply`]: view::View::apply
 
+pub mod access;
 pub mod activity;
 pub mod analysis;
 pub mod coordinator;

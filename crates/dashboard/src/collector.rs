@@ -37,7 +37,7 @@ type QueryResult<T> = Result<T, Box<dyn Error>>;
 pub(crate) struct Collector {
     pub(crate) observer: Observer,
     pub(crate) tls: TlsContext,
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Secret,
     pub(crate) state: SharedState,
 }
 
@@ -63,7 +63,10 @@ impl Collector {
     /// Asks this NameNode if it leads. A stand-by asks the leader, and keeps the connection in `idle`.
     async fn overview(&self, idle: &mut Option<Connection>) -> QueryResult<Overview> {
         let reused = idle.take();
-        if let Some(document) = self.observer.overview().await {
+        if let Some(access) = self.observer.access()
+            && let Some(document) = self.observer.overview().await
+        {
+            self.state.lock().leader_access = Some(access);
             return Ok(serde_json::from_slice(&document?)?);
         }
         let mut connection = match reused {
@@ -76,6 +79,8 @@ impl Collector {
                 self.authenticate(leader::connect(address, &self.tls, TIMEOUT).await?).await?
             }
         };
+        let access = query(&mut connection, &["ACCESS"]).await?;
+        self.state.lock().leader_access = Some(access);
         let overview = query(&mut connection, &["OVERVIEW"]).await?;
         *idle = Some(connection);
         Ok(overview)
@@ -147,9 +152,7 @@ impl Collector {
 
     async fn authenticate(&self, stream: Stream) -> QueryResult<Connection> {
         let mut connection = Connection::over(stream).with_call_timeout(LEADER_TIMEOUT);
-        if let Some(secret) = &self.secret {
-            connection.prove(secret).await?;
-        }
+        connection.prove(&self.secret).await?;
         Ok(connection)
     }
 }

@@ -18,12 +18,13 @@ mod tests;
 mod throttle;
 
 use std::io;
+use std::sync::Arc;
 
 use annulet_namenode::{Config, ConfigError, NameNode, StartError};
 use annulet_net::tcp::{self, ReservedPort};
 use annulet_net::{http, task};
 
-use crate::access::AccessPolicy;
+use crate::access::{AccessPolicy, DashboardCredentials};
 use crate::collector::Collector;
 use crate::state::SharedState;
 
@@ -31,7 +32,8 @@ use crate::state::SharedState;
 pub struct Dashboard {
     address: String,
     port: ReservedPort,
-    access: AccessPolicy,
+    password: Option<String>,
+    is_on_loopback: bool,
 }
 
 impl Dashboard {
@@ -43,11 +45,12 @@ impl Dashboard {
         let Some(address) = config.dashboard_listen.clone().filter(|it| it != "off") else {
             return Ok(None);
         };
-        if config.dashboard_password.is_none() && !tcp::is_loopback(&address)? {
+        let password = config.dashboard_password.clone();
+        let is_on_loopback = tcp::is_loopback(&address)?;
+        if password.is_none() && !is_on_loopback && !config.has_client_password {
             return Err(ConfigError::NoDashboardPassword(address).into());
         }
-        let access = AccessPolicy::new(config.dashboard_password.as_deref());
-        Ok(Some(Self { port: tcp::reserve(&address)?, address, access }))
+        Ok(Some(Self { port: tcp::reserve(&address)?, address, password, is_on_loopback }))
     }
 
     /// Serves the dashboard until the process ends, with HTTPS if `namenode` has TLS. Returns its URL.
@@ -66,7 +69,19 @@ impl Dashboard {
                 Err(error) => return tracing::error!(%error, "cannot open the dashboard's port"),
             };
             let collector = Collector { observer, tls, secret, state: SharedState::default() };
-            let router = routes::router(self.access, collector.state.clone());
+            let credentials = match self.password {
+                Some(password) => DashboardCredentials::Password(password),
+                None => {
+                    let (observer, state) = (collector.observer.clone(), collector.state.clone());
+                    let access = move || observer.access().unwrap_or_else(|| state.lock().access());
+                    DashboardCredentials::Cluster {
+                        secret: collector.secret.clone(),
+                        access: Arc::new(access),
+                        is_on_loopback: self.is_on_loopback,
+                    }
+                }
+            };
+            let router = routes::router(AccessPolicy::new(credentials), collector.state.clone());
             let handler = async move |request| routes::respond(&router, request).await;
             tokio::join!(
                 http::serve_requests(&listener, &collector.tls, handler),

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::activity::Activity;
 use annulet_cluster::analysis::Analysis;
 use annulet_cluster::coordinator::{NodeRow, Overview};
@@ -68,6 +69,8 @@ struct NodeSample {
 #[derive(Default)]
 pub(crate) struct DashboardState {
     overview: Option<Overview>,
+    /// What the leader has last said about the passwords. It is set before the first overview.
+    pub(crate) leader_access: Option<ClusterAccess>,
     /// Why `overview` is out of date.
     pub(crate) error: Option<String>,
     /// The newest first.
@@ -81,6 +84,12 @@ pub(crate) struct DashboardState {
 }
 
 impl DashboardState {
+    /// Returns who has unrestricted access to the keys. Before the leader's first answer there is no data to protect.
+    pub(crate) fn access(&self) -> ClusterAccess {
+        let open = ClusterAccess { is_open: true, ..ClusterAccess::default() };
+        self.leader_access.clone().unwrap_or(open)
+    }
+
     pub(crate) fn nodes(&self) -> &[NodeRow] {
         self.overview.as_ref().map_or(&[], |it| &it.nodes)
     }

@@ -1,7 +1,9 @@
 //! Tests of access control, events and the limits of the history. `scripts/checks/dashboard` tests the page.
 
+use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::activity::Activity;
 use annulet_cluster::coordinator::Overview;
+use annulet_net::secret::Secret;
 use axum::http::Request;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
@@ -11,9 +13,39 @@ use crate::events::EventKind;
 use crate::state::{HISTORY_BYTES_MAX, PAGE_BYTES_MAX, SampleHistory};
 use crate::throttle::{ADDRESSES_MAX, BURST_MAX, PasswordThrottle, REFILL_MS};
 
-/// Asserts the status of several paths for a request with one header.
-async fn assert_status(password: Option<&str>, (name, value): (&str, &str), status: u16) {
-    let router = routes::router(AccessPolicy::new(password), SharedState::default());
+const SECRET: &str = "the secret of this cluster";
+/// The SHA-256 of "foo".
+const HASH: &str = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
+
+fn of_cluster(is_open: bool, is_on_loopback: bool) -> DashboardCredentials {
+    let access = move || ClusterAccess { is_open, password_hashes: vec![HASH.to_owned()] };
+    let secret = Secret::new(SECRET).expect("long enough");
+    DashboardCredentials::Cluster { secret, access: Arc::new(access), is_on_loopback }
+}
+
+#[tokio::test]
+async fn the_password_of_the_cluster_is_needed_once_it_has_one_and_always_off_loopback() {
+    for credentials in [of_cluster(false, true), of_cluster(true, false)] {
+        assert_status_with(credentials.clone(), ("host", "localhost"), 401).await;
+        for (password, status) in [("foo", 200), (SECRET, 200), (HASH, 401), ("", 401)] {
+            let header = format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
+            assert_status_with(credentials.clone(), ("authorization", &header), status).await;
+        }
+    }
+}
+
+/// Asserts the status of several paths for a request with one header, in a cluster without a password.
+async fn assert_status(dashboard_password: Option<&str>, header: (&str, &str), status: u16) {
+    let credentials = dashboard_password.map(|it| DashboardCredentials::Password(it.to_owned()));
+    assert_status_with(credentials.unwrap_or(of_cluster(true, true)), header, status).await;
+}
+
+async fn assert_status_with(
+    credentials: DashboardCredentials,
+    (name, value): (&str, &str),
+    status: u16,
+) {
+    let router = routes::router(AccessPolicy::new(credentials), SharedState::default());
     for path in ["/", "/app.js", "/api/cluster", "/api/history/0"] {
         let request = Request::get(path).header(name, value).body(String::new()).expect("valid");
         let response = routes::respond(&router, request).await;

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use annulet_cluster::message::Addresses;
 use annulet_commands::AclLineError;
 use annulet_disk::SPILL_FILE_BYTES_MIN;
-use annulet_net::secret::{Secret, SecretError};
+use annulet_net::secret::{Secret, SecretError, default_file};
 use annulet_ring::{InvalidNodeId, NodeId};
 
 pub use self::password::Password;
@@ -143,22 +143,17 @@ pub enum ConfigError {
     /// The file with the cluster secret cannot be read, or the secret is too short.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// The peer port could be reached by other machines without a cluster secret.
+    /// The peer port is for other machines, and no cluster secret is set.
     #[error(
-        "peer_listen = {listen:?} is not loopback and there is no cluster secret: any machine that reaches it could take this node's keys; give all processes of the cluster the same secret_file (or ANNULET_SECRET)"
+        "peer_listen = {listen:?} is not loopback, and other machines do not have this machine's default cluster secret; give all processes of the cluster the same secret_file (or ANNULET_SECRET)"
     )]
     NoSecret {
         /// The address of the peer port.
         listen: String,
     },
-    /// Clients have to log in, but the ports between the nodes would be open to every local process.
-    #[error(
-        "aclfile protects only the client ports, and there is no cluster secret: any user of this machine could read and delete all keys; make a secret with \"openssl rand -hex 32\", and give it to all processes of the cluster as secret_file (or ANNULET_SECRET)"
-    )]
-    AclFileWithoutSecret,
     /// The drain port could be reached by other machines, and `drain_allow_remote` is not set.
     #[error(
-        "drain_listen = {listen:?} is not loopback: any machine that reaches it can drain this node without a password; use 127.0.0.1 (\"annulet drain\" works from anywhere), or set drain_allow_remote = true on a network that you trust"
+        "drain_listen = {listen:?} is not loopback, and this port has no TLS, nor a password unless the cluster has one; use 127.0.0.1 (\"annulet drain\" works from anywhere), or set drain_allow_remote = true on a network that you trust"
     )]
     RemoteDrainPort {
         /// The address of the drain port.
@@ -289,33 +284,28 @@ impl Config {
         })
     }
 
-    /// The cluster secret, if there is one.
-    ///
-    /// # Errors
-    /// When its file cannot be read, or it is too short.
-    pub fn cluster_secret(&self) -> Result<Option<Secret>, SecretError> {
-        match (&self.secret, &self.secret_file) {
-            (Some(secret), _) => Ok(Some(secret.clone())),
-            (None, Some(path)) => Secret::from_file(path).map(Some),
-            (None, None) => Ok(None),
-        }
+    /// Returns whether no cluster secret is set, so that the node uses the default secret of its user.
+    pub(crate) fn has_default_secret(&self) -> bool {
+        self.secret.is_none() && self.secret_file.is_none()
     }
 
-    /// Derives a cluster secret from `requirepass` where none is set: otherwise any client of the peer port or the
-    /// NameNode could read and change keys without the password. Only for nodes on loopback.
-    pub(crate) fn password_secret(&self) -> Option<Secret> {
-        self.requirepass.as_ref().map(|password| Secret::from_password(password.reveal()))
+    /// Returns the cluster secret. The default secret is created if it is needed and missing.
+    pub(crate) fn cluster_secret(&self) -> Result<Secret, SecretError> {
+        match (&self.secret, &self.secret_file) {
+            (Some(secret), _) => Ok(secret.clone()),
+            (None, Some(path)) => Secret::from_file(path),
+            (None, None) => default_file::load_or_create(),
+        }
     }
 
     /// Explains why the NameNode refused this node's proof, and what to do if no secret is set.
     pub(crate) fn advise(&self, reason: String) -> String {
-        if self.secret.is_some() || self.secret_file.is_some() {
-            return reason;
+        match self.has_default_secret() {
+            true => format!(
+                "{reason}; this node has none set, so it uses ~/.annulet/secret, which differs for each user, container and machine"
+            ),
+            false => reason,
         }
-        "requirepass is set here and the NameNode does not know it, so that any machine that reaches the NameNode could read and change \
-         keys without the password; make a cluster secret with \"openssl rand -hex 32\" and give it to all processes of the \
-         cluster as ANNULET_SECRET or secret_file (or start all of them with the same ANNULET_DATANODE__REQUIREPASS)"
-            .to_owned()
     }
 }
 

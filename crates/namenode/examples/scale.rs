@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [address, nodes, watchers] = &args[..] else {
         return Err("usage: scale NAMENODE NODES WATCHERS".into());
     };
-    let mut admin = Client::connect(address).await;
+    let mut admin = Client::admin(address).await;
     let mut running = Vec::new();
     let views = ViewCache::default();
     for number in 0..nodes.parse()? {
@@ -131,7 +131,9 @@ fn field(info: &str, name: &str) -> f64 {
 /// Subscribes, and reads of each message only its version: parsing all of it would take longer than the NameNode does.
 async fn watch(address: String, watcher: Arc<Watcher>) -> std::io::Result<()> {
     let mut stream = BufReader::new(tokio::net::TcpStream::connect(address).await?);
-    stream.write_all(b"SUBSCRIBE topology\r\n").await?;
+    stream
+        .write_all(format!("AUTH {:?}\r\nSUBSCRIBE topology\r\n", support::SECRET).as_bytes())
+        .await?;
     let mut line = String::new();
     while stream.read_line(&mut line).await? > 0 {
         if let Some(length) =

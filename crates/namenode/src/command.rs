@@ -34,6 +34,8 @@ pub(crate) enum Command {
     Departed,
     /// `OVERVIEW`.
     Overview,
+    /// `ACCESS`: the dashboard of a stand-by asks which passwords it has to accept.
+    Access,
     /// `RING`.
     Ring,
     /// `STATUS`.
@@ -104,6 +106,7 @@ impl Command {
             b"nodes" => exactly(1, "nodes").map(|()| Self::Nodes)?,
             b"departed" => exactly(1, "departed").map(|()| Self::Departed)?,
             b"overview" => exactly(1, "overview").map(|()| Self::Overview)?,
+            b"access" => exactly(1, "access").map(|()| Self::Access)?,
             b"ring" => exactly(1, "ring").map(|()| Self::Ring)?,
             b"status" => exactly(1, "status").map(|()| Self::Status)?,
             b"drain" => parse_drain(args)?,
@@ -152,6 +155,20 @@ impl Command {
             )
     }
 
+    /// Returns whether the command changes nothing and shows no credential, so that a cluster without a password answers any client.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.is_allowed_for_watchers()
+            || matches!(
+                self,
+                Self::Info(_)
+                    | Self::Nodes
+                    | Self::Overview
+                    | Self::Ring
+                    | Self::Status
+                    | Self::SwitchProgress
+            )
+    }
+
     /// Returns whether a stand-by refuses the command. It refuses PING, by which callers find the leader.
     pub(crate) fn needs_leader(&self) -> bool {
         !matches!(
@@ -180,6 +197,7 @@ impl Command {
             Self::Nodes => "nodes",
             Self::Departed => "departed",
             Self::Overview => "overview",
+            Self::Access => "access",
             Self::Ring => "ring",
             Self::Status => "status",
             Self::Drain { .. } => "drain",

@@ -10,7 +10,7 @@ use annulet_cluster::policy::{
     REPLICAS_MAX, ReplicationMode,
 };
 use annulet_net::leader::parse_addresses;
-use annulet_net::secret::{Secret, SecretError};
+use annulet_net::secret::{Secret, SecretError, default_file};
 use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
@@ -29,7 +29,7 @@ annulet_net::settings! {
         /// The address of the read-only web dashboard, or "off". The dashboard is off by default, except in the local cluster that
         /// `annulet dev` starts.
         dashboard_listen: Option<String> = None, string;
-        /// The password of the dashboard. It is required if other machines can reach the dashboard.
+        /// The password of the dashboard. Without this setting, the dashboard asks for the password of the cluster, if there is one.
         dashboard_password: Option<String> = None, password;
         /// The directory in which the NameNode records which node owns which slots.
         data_dir: PathBuf = "./annulet-data".into(), path;
@@ -89,7 +89,8 @@ annulet_net::settings! {
         /// The databases whose keys are spread over all nodes, such as "0,2", "none" or "all". This setting takes effect only when you
         /// start a cluster for the first time.
         sharded_databases: String = ShardedDatabases::default().to_string(), databases;
-        /// The file that contains the cluster secret, a password that DataNodes and NameNodes use among themselves.
+        /// The file that contains the cluster secret, a password that DataNodes and NameNodes use among themselves. A cluster on one
+        /// machine needs no such setting, because it creates `~/.annulet/secret`.
         secret_file: Option<PathBuf> = None, path;
         /// The PEM file with the certificate of this process, followed by any intermediate certificates. Setting it turns TLS on.
         tls_cert_file: Option<PathBuf> = None, path;
@@ -112,8 +113,10 @@ annulet_net::settings! {
     internal {
         /// The cluster secret itself, instead of `secret_file`.
         secret: Option<Secret>;
-        /// The secret derived from the client password, which is used on loopback if there is no other.
-        password_secret: Option<Secret>;
+        /// The secret that earlier releases derived from the client password. A store in etcd may still have its fingerprint.
+        former_secret: Option<Secret>;
+        /// Whether the DataNodes are started with a password, which the dashboard can ask for.
+        has_client_password: bool;
         /// Whether `annulet server` runs this NameNode. All DataNodes then have data directories, and look for a new leader early.
         is_supervised: bool;
     }
@@ -131,9 +134,9 @@ pub enum ConfigError {
     /// The address in `listen` cannot be resolved.
     #[error(transparent)]
     UnresolvedListen(io::Error),
-    /// Other machines could reach this address of the NameNode without a cluster secret.
+    /// This address of the NameNode is for other machines, and no cluster secret is set.
     #[error(
-        "listen = {0:?} is not loopback and there is no cluster secret: any machine that reaches it could drain nodes and take slots; give all processes of the cluster the same secret_file (or ANNULET_SECRET)"
+        "listen = {0:?} is not loopback, and other machines do not have this machine's default cluster secret; give all processes of the cluster the same secret_file (or ANNULET_SECRET)"
     )]
     NoSecret(String),
     /// Other machines could reach this address of the dashboard without a password.
@@ -170,22 +173,26 @@ impl Config {
         annulet_net::load_server_tls!(self, self.announce.clone())
     }
 
-    /// Returns the cluster secret, if there is one.
+    /// Returns the cluster secret. If none is set, that is the default secret of this user, which is created if it is missing.
     ///
     /// # Errors
-    /// When the secret cannot be read, or other machines could reach the port without one.
-    pub fn cluster_secret(&self) -> Result<Option<Secret>, ConfigError> {
-        let secret = match (&self.secret, &self.secret_file) {
-            (Some(secret), _) => Some(secret.clone()),
-            (None, Some(path)) => Some(Secret::from_file(path)?),
-            (None, None) => None,
-        };
-        if secret.is_none()
-            && !tcp::is_loopback(&self.listen).map_err(ConfigError::UnresolvedListen)?
-        {
-            return Err(ConfigError::NoSecret(self.listen.clone()));
-        }
-        Ok(secret.or_else(|| self.password_secret.clone()))
+    /// When the secret cannot be read or created, or none is set although other machines could reach the port.
+    pub fn cluster_secret(&self) -> Result<Secret, ConfigError> {
+        Ok(match (&self.secret, &self.secret_file) {
+            (Some(secret), _) => secret.clone(),
+            (None, Some(path)) => Secret::from_file(path)?,
+            (None, None) => {
+                if !tcp::is_loopback(&self.listen).map_err(ConfigError::UnresolvedListen)? {
+                    return Err(ConfigError::NoSecret(self.listen.clone()));
+                }
+                default_file::load_or_create()?
+            }
+        })
+    }
+
+    /// Returns whether no cluster secret is set, so that the NameNode uses the default secret and listens only on loopback.
+    pub(crate) fn has_default_secret(&self) -> bool {
+        self.secret.is_none() && self.secret_file.is_none()
     }
 
     /// Returns the service that has the store; `None` for the embedded store.
@@ -301,18 +308,13 @@ mod tests {
             ..Config::default()
         };
         for listen in ["127.0.0.1:7000", "[::1]:7000", "localhost:7000"] {
-            assert_eq!(config(listen, None).cluster_secret().expect("loopback"), None, "{listen}");
+            assert!(config(listen, None).cluster_secret().is_ok(), "{listen}");
         }
         for listen in ["0.0.0.0:7000", "[::]:7000", "192.0.2.1:7000"] {
             let told = config(listen, None).cluster_secret().expect_err("refused").to_string();
             assert!(told.contains(listen) && told.contains("secret_file"), "{told}");
             assert!(config(listen, Some("0123456789abcdef")).cluster_secret().is_ok());
         }
-        let password = Some(Secret::from_password("open"));
-        let inner = Config { password_secret: password.clone(), ..config("[::1]:7000", None) };
-        assert_eq!(inner.cluster_secret().expect("loopback"), password);
-        let outer = Config { password_secret: password, ..config("[::]:7000", None) };
-        assert!(outer.cluster_secret().is_err(), "a password is too weak there");
         let missing = Config { secret_file: Some("/nowhere/secret".into()), ..Config::default() };
         let told = missing.cluster_secret().expect_err("no file").to_string();
         assert!(told.contains("/nowhere/secret"), "{told}");

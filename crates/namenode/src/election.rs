@@ -23,6 +23,8 @@ use crate::{Config, MetaStore, RedbStore, RemoteError, StoreError, StoreService}
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a service that stays unavailable is logged, in milliseconds.
 const ERROR_LOG_INTERVAL_MS: u64 = 10_000;
+/// The fingerprint that earlier releases stored for a cluster without a secret. The first NameNode with a secret replaces it.
+const NO_SECRET_FINGERPRINT: &str = "none";
 
 /// The id of one period in which one NameNode leads. It is never used for a second period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +116,7 @@ impl Election {
         config: &Config,
         backend: B,
         address: String,
-        secret: Option<&Secret>,
+        secret: &Secret,
     ) -> Result<(Self, ElectionEnd), crate::StartError> {
         let mut file = RedbStore::open_existing(&config.data_dir)?;
         let import = file.as_mut().map(RedbStore::load).transpose()?.flatten().map(Arc::new);
@@ -129,7 +131,8 @@ impl Election {
         let candidate = Candidate {
             service: B::SERVICE,
             address,
-            secret: secret.cloned(),
+            secret: secret.clone(),
+            former_secret: config.former_secret.clone(),
             stored_fingerprint: String::new(),
             file,
             state: state_sender,
@@ -179,7 +182,9 @@ impl Election {
 pub(crate) struct Candidate {
     service: StoreService,
     address: String,
-    secret: Option<Secret>,
+    secret: Secret,
+    /// See [`Config::former_secret`].
+    former_secret: Option<Secret>,
     /// The fingerprint of the secret that this NameNode has last seen in the store, or put there.
     stored_fingerprint: String,
     /// The embedded store, until the shared store has its state. It stays locked, so that no other NameNode runs on it.
@@ -271,14 +276,9 @@ impl Candidate {
         });
     }
 
-    /// Returns the fingerprints of the lines of the cluster secret: at least one.
-    fn fingerprints(&self, salt: &str) -> Vec<String> {
-        self.secret.as_ref().map_or_else(|| vec!["none".to_owned()], |it| it.fingerprints(salt))
-    }
-
     /// Returns the fingerprint that the store should have: that of the line of the cluster secret that this NameNode proves.
     fn fingerprint(&self, salt: &str) -> String {
-        self.fingerprints(salt).swap_remove(0)
+        self.secret.fingerprints(salt).swap_remove(0)
     }
 
     /// Compares the cluster secret with the fingerprint in the store. The error names `command`, which deletes that fingerprint.
@@ -288,9 +288,10 @@ impl Candidate {
         stored: &[u8],
         command: String,
     ) -> Result<(), StoreError> {
+        let secrets = self.former_secret.iter().chain([&self.secret]);
         // A rotation may have ended while the service was unavailable.
-        let mut known =
-            self.fingerprints(salt).into_iter().chain([self.stored_fingerprint.clone()]);
+        let others = [self.stored_fingerprint.clone(), NO_SECRET_FINGERPRINT.to_owned()];
+        let mut known = secrets.flat_map(|it| it.fingerprints(salt)).chain(others);
         self.stored_fingerprint = known
             .find(|it| it.as_bytes() == stored)
             .ok_or(StoreError::OtherSecret { service: self.service, command })?;

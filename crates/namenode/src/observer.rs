@@ -2,6 +2,7 @@
 
 use std::sync::Weak;
 
+use annulet_cluster::access::ClusterAccess;
 use annulet_net::secret::Secret;
 use annulet_net::tls::TlsContext;
 use bytes::Bytes;
@@ -16,8 +17,13 @@ pub struct Observer(pub(crate) Weak<ServerState>);
 
 impl Observer {
     /// Returns the certificates and the cluster secret of the NameNode; `None` when it has stopped.
-    pub fn credentials(&self) -> Option<(TlsContext, Option<Secret>)> {
+    pub fn credentials(&self) -> Option<(TlsContext, Secret)> {
         self.0.upgrade().map(|shared| (shared.tls.clone(), shared.secret.clone()))
+    }
+
+    /// Returns who has unrestricted access to the keys; `None` if this NameNode does not lead.
+    pub fn access(&self) -> Option<ClusterAccess> {
+        Some(self.0.upgrade()?.leader()?.publisher.access())
     }
 
     /// Returns the addresses of all NameNodes, the leader first; none with the embedded store.

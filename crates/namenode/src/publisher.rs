@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::coordinator::{
     FaultTolerance, HealthTotals, LossTotals, MigrationProgress, ReplicationStatus,
 };
@@ -152,6 +153,11 @@ impl TopologyPublisher {
     /// Returns the password hashes with which a user may watch the topology.
     pub(crate) fn watcher_hashes(&self, user: &[u8]) -> Vec<String> {
         self.state().view.settings().watcher_hashes(user).map(str::to_owned).collect()
+    }
+
+    /// Returns who has unrestricted access to the keys.
+    pub(crate) fn access(&self) -> ClusterAccess {
+        ClusterAccess::of(self.state().view.settings())
     }
 
     pub(crate) fn cluster_id(&self) -> ClusterId {

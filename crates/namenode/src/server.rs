@@ -11,9 +11,7 @@ use annulet_net::secret::Secret;
 use annulet_net::tcp::{ReservedPort, TcpListener, TcpStream};
 use annulet_net::tls::{TlsAcceptor, TlsContext};
 use annulet_net::{ConnectionLimiter, clock, http, process, sanitize, task, tcp};
-use annulet_resp::{Error, Reply, Version};
-use bytes::BytesMut;
-use tokio::io::AsyncWriteExt;
+use annulet_resp::Error;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -24,8 +22,6 @@ use crate::leader::{Leader, LeaderHandle};
 use crate::standbys::{self, NameNodeLocations};
 use crate::{Config, ConfigError, MetaStore, Observer, StoreError, info, session};
 
-/// How long a refused client may take to read the error.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
 /// The largest number of unauthenticated connections.
 const UNAUTHENTICATED_MAX: usize = 512;
 /// Pause after an accept that failed, mostly because there are no file descriptors.
@@ -58,8 +54,9 @@ pub(crate) struct ServerState {
     election: Option<watch::Receiver<ElectionState>>,
     pub(crate) local_address: SocketAddr,
     pub(crate) locations: NameNodeLocations,
-    /// The cluster secret, if there is one.
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Secret,
+    /// Whether no secret is set. Clients may then read the state of a cluster that has no password.
+    has_default_secret: bool,
     pub(crate) tls: TlsContext,
     pub(crate) tls_acceptor: TlsAcceptor,
     /// How long a connection may stay open without authentication.
@@ -67,7 +64,7 @@ pub(crate) struct ServerState {
     pub(crate) started_ms: u64,
     links: AtomicU64,
     sessions: AtomicU64,
-    /// Connections that have not authenticated or, without a secret, have not sent a request.
+    /// Connections that have not authenticated or, if they need not, have not sent a request.
     unauthenticated: ConnectionLimiter,
     /// The number of all other connections.
     pub(crate) authenticated: AtomicUsize,
@@ -79,6 +76,11 @@ impl ServerState {
     /// Returns the leader in this process; `None` on a stand-by.
     pub(crate) fn leader(&self) -> Option<LeaderHandle> {
         self.leader.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns whether a client may read the state of the cluster without a credential. A stand-by has only its INFO to show.
+    pub(crate) fn allows_anonymous_reads(&self) -> bool {
+        self.has_default_secret && self.leader().is_none_or(|it| it.publisher.access().is_open)
     }
 
     fn set_leader(&self, leader: Option<&Leader>) {
@@ -191,7 +193,7 @@ impl NameNode {
         let ports = Ports::open(config)?;
         let address = config.announced_address(ports.listener.local_addr()?);
         let (election, mut ended) =
-            Election::start(config, backend(&address), address, ports.secret.as_ref())?;
+            Election::start(config, backend(&address), address, &ports.secret)?;
         let options = config.options();
         let is_supervised = config.is_supervised;
         Self::serve(config, ports, Some(election.state.clone()), |shared, mut stopped| async move {
@@ -230,6 +232,7 @@ impl NameNode {
             local_address,
             locations: NameNodeLocations::new(config, local_address),
             secret,
+            has_default_secret: config.has_default_secret(),
             tls_acceptor: TlsAcceptor::new(&tls),
             tls,
             auth_timeout: Duration::from_millis(config.auth_timeout_ms),
@@ -288,7 +291,7 @@ impl Drop for NameNode {
 struct Ports {
     listener: TcpListener,
     metrics: Option<ReservedPort>,
-    secret: Option<Secret>,
+    secret: Secret,
     tls: TlsContext,
 }
 
@@ -379,13 +382,6 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 }
 
 fn admit(shared: &Arc<ServerState>, sessions: &mut JoinSet<()>, stream: TcpStream) {
-    // With a secret, the new connection may belong to a node, which is always accepted. With TLS, the session sends the error.
-    if shared.secret.is_none()
-        && !shared.tls.is_enabled()
-        && shared.authenticated.load(Ordering::Relaxed) >= shared.authenticated_max
-    {
-        return drop(sessions.spawn(refuse(stream)));
-    }
     shared.locations.note_local_address(stream.local_addr());
     let address =
         stream.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
@@ -401,11 +397,4 @@ fn admit(shared: &Arc<ServerState>, sessions: &mut JoinSet<()>, stream: TcpStrea
             () = session::run(shared, stream, permit) => {}
         }
     });
-}
-
-async fn refuse(mut stream: TcpStream) {
-    let mut text = BytesMut::new();
-    Reply::new(&mut text, Version::Resp2).error(&Error::TooManyClients);
-    // The error is sent only if the client reads it at once.
-    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, stream.write_all(&text)).await;
 }

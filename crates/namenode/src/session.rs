@@ -1,5 +1,6 @@
 //! One connection of a client, watcher or administrator.
 
+mod authentication;
 mod mode_switch;
 
 use std::pin::pin;
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use tokio::io::WriteHalf;
 use tokio::sync::oneshot;
 
-use crate::command::{CHANNEL, Command, Credentials};
+use crate::command::{CHANNEL, Command};
 use crate::event_loop::{LoopInput, StateQuery};
 use crate::info::MetricsSnapshot;
 use crate::publisher::{TopologyPublisher, WATCHER_CHANGES_MAX};
@@ -34,12 +35,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const READING_TIMEOUT: Duration = Duration::from_secs(30);
 /// A larger message is sent in parts of this size, so that thousands of new watchers do not each hold a copy of the topology.
 const MESSAGE_PART_BYTES: usize = 16 * 1024;
-/// Number of wrong secrets that are answered at once. Each further one is answered after [`WRONG_SECRET_DELAY`].
-const QUICK_TRIES_MAX: u32 = 3;
-const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
-/// Number of wrong secrets after which a connection is closed.
-const TRIES_MAX: u32 = 5;
-/// How often the permission of a user who watches is checked while the connection is idle.
+/// How often the permission of a client without the cluster secret is checked while the connection is idle.
 const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits before authentication: enough for a password, or a part of the handshake.
 const UNAUTHENTICATED_LIMITS: Limits =
@@ -66,6 +62,8 @@ struct Session {
     handshake: ServerHandshake,
     /// Set if the client has authenticated as a user who may only watch the topology.
     watching_user: Option<Vec<u8>>,
+    /// Whether the client has connected to a cluster without a password, and has not authenticated since. It may only read.
+    is_anonymous: bool,
     admission: ConnectionPermit,
     /// Number of wrong secrets so far.
     wrong_tries: u32,
@@ -112,12 +110,12 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
     let accepted = tokio::time::timeout(shared.auth_timeout, shared.tls_acceptor.accept(stream));
     let Ok(Some(stream)) = accepted.await else { return };
     let (read, write) = tokio::io::split(stream);
-    let handshake = ServerHandshake::new(shared.secret.clone());
-    let limits = if handshake.is_authenticated() { LIMITS } else { UNAUTHENTICATED_LIMITS };
-    let mut reader = FrameReader::new(read, limits);
+    let handshake = ServerHandshake::new(Some(shared.secret.clone()));
+    let mut reader = FrameReader::new(read, UNAUTHENTICATED_LIMITS);
     let id = shared.next_session();
     let mut session = Session {
         admission: ConnectionPermit { shared: Arc::clone(&shared), permit: Some(permit) },
+        is_anonymous: shared.allows_anonymous_reads(),
         shared,
         id,
         handshake,
@@ -146,17 +144,13 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
                     SessionAction::Close
                 }
             },
-            () = tokio::time::sleep(REVOCATION_INTERVAL), if session.watching_user.is_some() => SessionAction::Continue,
+            () = tokio::time::sleep(REVOCATION_INTERVAL), if was_open && !had_secret => SessionAction::Continue,
             Some(news) = next_topology_message(&mut session.watcher) => {
                 session.send_pending_changes(news);
                 SessionAction::Continue
             }
         };
-        if session
-            .watching_user
-            .as_ref()
-            .is_some_and(|user| session.watcher_hashes(user).is_empty())
-        {
+        if session.is_revoked() {
             return;
         }
         let is_open = session.is_authenticated();
@@ -207,6 +201,8 @@ impl Session {
 
     /// Answers one request, and registers the connection when it has authenticated.
     async fn take(&mut self, args: Args<'_>) -> SessionAction {
+        // The cluster may have got a password since the client has connected. A subscriber is closed instead.
+        self.is_anonymous &= self.watcher.is_some() || self.shared.allows_anonymous_reads();
         let next = match self.handle_handshake(args) {
             Some(next) => next,
             None if annulet_resp::is_http(args.name()) => {
@@ -215,8 +211,12 @@ impl Session {
             }
             None => {
                 let command = Command::parse(args);
-                let is_node = matches!(command, Ok(Command::Register(_)));
-                if self.is_authenticated() && !self.admission.promote(is_node) {
+                // A node looks for the leader with a PING, which must not fail at `maxclients`.
+                if self.is_anonymous && matches!(command, Ok(Command::Ping(_))) {
+                    self.admission.promote(false);
+                    return self.answer(command).await;
+                }
+                if self.is_authenticated() && !self.admission.promote(false) {
                     return self.reject();
                 }
                 self.answer(command).await
@@ -238,7 +238,11 @@ impl Session {
     fn handle_handshake(&mut self, args: Args<'_>) -> Option<SessionAction> {
         let heard = self.handshake.handle_frame(args, self.writer.buffer_mut())?;
         Some(match heard {
-            Ok(()) => SessionAction::Continue,
+            Ok(()) => {
+                // The caller now counts as unauthenticated until its proof, so that a node is accepted even at `maxclients`.
+                (self.is_anonymous, self.watcher) = (false, None);
+                SessionAction::Continue
+            }
             Err(reason) => {
                 self.log_refusal(&reason.to_string());
                 SessionAction::Close
@@ -278,6 +282,18 @@ impl Session {
                 self.reply().error(&Error::Other(text));
                 SessionAction::Continue
             }
+            Ok(command)
+                if self.is_anonymous
+                    && !command.is_read_only()
+                    && !command.is_allowed_before_auth() =>
+            {
+                let text = format!(
+                    "NOAUTH '{}' needs the cluster secret; send AUTH with the content of ~/.annulet/secret of the user who runs the NameNode",
+                    command.name()
+                );
+                self.reply().error(&Error::Other(text));
+                SessionAction::Continue
+            }
             Ok(command) if self.is_held_back(&command) => {
                 self.reply().error(&Error::SubscribedContext { command: command.name() });
                 SessionAction::Continue
@@ -302,6 +318,8 @@ impl Session {
             Command::Hello { version, credentials } => {
                 // A caller that has proved the secret may send any password: it is meant for DataNodes.
                 let logged_in = match credentials {
+                    // As in Redis, a cluster without a password accepts any password here.
+                    Some(it) if self.is_anonymous && !self.shared.secret.is(&it.password) => Ok(()),
                     Some(credentials) if !self.handshake.is_authenticated() => {
                         self.authenticate(credentials).await
                     }
@@ -312,9 +330,6 @@ impl Session {
                     Ok(()) => self.hello(version),
                     Err(error) => return self.refuse(&error),
                 }
-            }
-            Command::Auth(_) if self.shared.secret.is_none() => {
-                self.reply().error(&Error::AuthWithoutPassword);
             }
             Command::Auth(credentials) => match self.authenticate(credentials).await {
                 Ok(()) => self.reply().ok(),
@@ -337,6 +352,10 @@ impl Session {
             Command::Nodes => self.read(StateQuery::Nodes).await,
             Command::Departed => self.read(StateQuery::Departed).await,
             Command::Overview => self.read(StateQuery::Overview).await,
+            Command::Access => {
+                let Some(leader) = self.shared.leader() else { return SessionAction::Close };
+                self.reply().bulk(&crate::publisher::json(&leader.publisher.access()));
+            }
             Command::Ring => self.read(StateQuery::Ring).await,
             Command::Status => self.status().await,
             Command::Rebalance { weights, dry_run } => {
@@ -429,51 +448,6 @@ impl Session {
         let (verb, body) = ToNode::Refused { refusal, reason }.encode();
         self.writer.queue([verb.as_bytes(), body.as_bytes()]);
         SessionAction::Close
-    }
-
-    /// Returns whether the client has the cluster secret, needs none, or is a user who may watch.
-    fn is_authenticated(&self) -> bool {
-        self.handshake.is_authenticated() || self.watching_user.is_some()
-    }
-
-    /// Returns the password hashes with which a user may watch. A stand-by knows none.
-    fn watcher_hashes(&self, user: &[u8]) -> Vec<String> {
-        self.shared.leader().map(|it| it.publisher.watcher_hashes(user)).unwrap_or_default()
-    }
-
-    async fn authenticate(
-        &mut self,
-        Credentials { user, password }: Credentials,
-    ) -> Result<(), Error> {
-        if user == b"default" && self.handshake.try_password(&password).is_ok() {
-            self.watching_user = None;
-            return Ok(());
-        }
-        if self.watcher_hashes(&user).iter().any(|hash| secret::is_hash_of(hash, &password)) {
-            // The last tenth of `maxclients` is for administrators.
-            if self.shared.authenticated.load(Relaxed) >= self.shared.authenticated_max * 9 / 10 {
-                return Err(Error::TooManyClients);
-            }
-            self.watching_user = Some(user);
-            return Ok(());
-        }
-        if user != b"default" && self.shared.leader().is_none() {
-            return Err(self.shared.not_leader_error());
-        }
-        self.log_refusal(
-            "cluster secret mismatch, and no user with this password may run CLUSTER SLOTS",
-        );
-        self.wrong_tries += 1;
-        if self.wrong_tries > QUICK_TRIES_MAX {
-            tokio::time::sleep(WRONG_SECRET_DELAY).await;
-        }
-        Err(Error::WrongPassword)
-    }
-
-    /// Replies to a wrong secret, and closes the connection after too many of them.
-    fn refuse(&mut self, error: &Error) -> SessionAction {
-        self.reply().error(error);
-        if self.wrong_tries < TRIES_MAX { SessionAction::Continue } else { SessionAction::Close }
     }
 
     fn hello(&mut self, version: Option<Version>) {

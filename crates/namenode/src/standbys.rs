@@ -172,7 +172,7 @@ struct LeaderConnection {
 }
 
 impl LeaderConnection {
-    /// Connects to the leader, and proves the cluster secret if there is one.
+    /// Connects to the leader, and proves the cluster secret.
     async fn open(shared: &ServerState, address: &str) -> io::Result<Self> {
         let stream = tcp::connect(address, REPORT_TIMEOUT).await?;
         shared.locations.note_local_address(stream.local_addr());
@@ -182,14 +182,12 @@ impl LeaderConnection {
             reader: FrameReader::new(read, Limits::unauthenticated()),
             writer: FrameWriter::new(write),
         };
-        if let Some(secret) = &shared.secret {
-            let mut caller = ClientHandshake::new(secret.clone(), CLIENT_IDENTITY);
-            let answer = connection.call(caller.challenge().map(str::as_bytes)).await?;
-            let proof = caller.prove(&Vec::from_iter(answer.as_args().iter()));
-            let proof = proof.map_err(io::Error::other)?;
-            let answer = connection.call(proof.each_ref().map(String::as_bytes)).await?;
-            caller.check(&Vec::from_iter(answer.as_args().iter())).map_err(io::Error::other)?;
-        }
+        let mut caller = ClientHandshake::new(shared.secret.clone(), CLIENT_IDENTITY);
+        let answer = connection.call(caller.challenge().map(str::as_bytes)).await?;
+        let proof = caller.prove(&Vec::from_iter(answer.as_args().iter()));
+        let proof = proof.map_err(io::Error::other)?;
+        let answer = connection.call(proof.each_ref().map(String::as_bytes)).await?;
+        caller.check(&Vec::from_iter(answer.as_args().iter())).map_err(io::Error::other)?;
         Ok(connection)
     }
 

@@ -35,7 +35,7 @@ async fn three(address: &str) -> (Vec<FakeNode>, Client) {
     for id in ["a", "b", "c"] {
         nodes.push(FakeNode::start(address, id, ANY).await);
     }
-    let mut client = Client::connect(address).await;
+    let mut client = Client::admin(address).await;
     settled(&mut client, 3).await;
     eventually("all have heard of their thirds", async || {
         nodes.iter().all(|node| node.owned().abs_diff(SLOT_COUNT / 3) <= 1)
@@ -96,7 +96,7 @@ async fn nodes_join_and_leave_and_every_watcher_follows() {
 
     let mut watchers = Vec::new();
     for _ in 0..50 {
-        let mut watcher = Client::connect(&address).await;
+        let mut watcher = Client::admin(&address).await;
         assert_eq!(watcher.call(&["SUBSCRIBE", "topology"]).await.items()[0].text(), "subscribe");
         watchers.push(tokio::spawn(follow(watcher)));
     }
@@ -149,7 +149,7 @@ async fn a_topology_that_is_sent_in_parts_arrives_as_one_message() {
     for number in 0..30 {
         nodes.push(FakeNode::start(&address, &format!("{number:0255}"), ANY).await);
     }
-    let mut client = Client::connect(&address).await;
+    let mut client = Client::admin(&address).await;
     settled(&mut client, 30).await;
     let whole = client.call(&["TOPOLOGY"]).await;
     assert!(whole.text().len() > 16 * 1024, "it fits into one part");
@@ -250,7 +250,7 @@ async fn draining_the_last_node_is_refused_both_ways() {
     .unwrap();
     let address = name_node.local_address().to_string();
     let node = FakeNode::start(&address, "a", ANY).await;
-    let mut client = Client::connect(&address).await;
+    let mut client = Client::admin(&address).await;
     settled(&mut client, 1).await;
     let reason =
         "a is the last DataNode: its keys would have nowhere to go; start another one first";
@@ -287,7 +287,7 @@ async fn a_name_node_that_restarts_keeps_everything_and_nodes_come_back_by_thems
     assert!(client.is_closed().await);
 
     let _name_node = start_on(directory.path(), &address).await;
-    let mut client = Client::connect(&address).await;
+    let mut client = Client::admin(&address).await;
     settled(&mut client, 3).await;
     let after = client.call(&["TOPOLOGY"]).await.json();
     assert_eq!((after["generation"].as_u64(), &after["ranges"]), (Some(2), &before["ranges"]));
@@ -355,7 +355,7 @@ async fn a_degraded_name_node_can_be_stopped() {
     let (name_node, address) = start(Box::new(store)).await;
     full.store(true, Ordering::SeqCst);
     let _node = FakeNode::start(&address, "a", ANY).await;
-    let mut client = Client::connect(&address).await;
+    let mut client = Client::admin(&address).await;
     eventually("it is degraded", async || {
         client.call(&["INFO"]).await.text().contains("degraded:1")
     })

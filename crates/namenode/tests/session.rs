@@ -6,7 +6,7 @@ mod support;
 
 use annulet_namenode::{Config, MemoryStore, NameNode};
 use annulet_net::secret::Secret;
-use support::{Client, Value};
+use support::{Client, SECRET, Value};
 
 async fn start() -> (NameNode, Client) {
     start_with(Config::default()).await
@@ -108,7 +108,8 @@ async fn one_connection_too_many_is_told_so() {
     let (name_node, mut client) = start_with(Config { maxclients: 1, ..Config::default() }).await;
     assert_eq!(client.call(&["PING"]).await.text(), "PONG");
     let mut second = Client::connect(&name_node.local_address().to_string()).await;
-    assert_eq!(second.read().await.text(), "ERR max number of clients reached");
+    assert_eq!(second.call(&["PING"]).await.text(), "PONG", "a node looks for the leader");
+    assert_eq!(second.call(&["TOPOLOGY"]).await.text(), "ERR max number of clients reached");
     assert!(second.is_closed().await);
 }
 
@@ -133,8 +134,6 @@ async fn a_control_link_that_carries_nonsense_is_closed() {
     assert_eq!(refused.items()[1].json()["refusal"], "other_protocol");
     assert!(client.is_closed().await);
 }
-
-const SECRET: &str = "the secret of this cluster";
 
 async fn start_with_secret() -> (NameNode, Client) {
     let secret = Some(Secret::new(SECRET).unwrap());

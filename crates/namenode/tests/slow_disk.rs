@@ -62,7 +62,7 @@ async fn nodes_that_register_during_a_slow_write_take_part_in_the_bootstrap() {
     let (name_node, first, _) = in_slow_write(3000).await;
     let _others = [start_node(&name_node, "b").await, start_node(&name_node, "c").await];
     welcomed(&first).await;
-    settled(&mut Client::connect(&name_node.local_address().to_string()).await, 3).await;
+    settled(&mut Client::admin(&name_node.local_address().to_string()).await, 3).await;
     assert_eq!(first.seen.lock().unwrap().migrations, 0);
 }
 

@@ -13,6 +13,9 @@
 //! Both sides are state machines without I/O, so that the control link, the node link and the client library can use
 //! them.
 
+#[cfg(feature = "server")]
+pub mod default_file;
+
 use std::fmt;
 use std::fs::File;
 use std::io::Read;
@@ -92,6 +95,16 @@ pub enum SecretError {
         /// The operating system's error.
         reason: String,
     },
+    /// No secret is set, and the default file cannot be created. The text has the reason for each directory.
+    #[error(
+        "cannot create a cluster secret ({0}); set HOME to a directory that this user owns, or give all processes of the cluster the same secret_file (or ANNULET_SECRET)"
+    )]
+    NoDefault(String),
+    /// Other users have access to this file with the default secret.
+    #[error(
+        "other users have access to the cluster secret in {0:?}; delete the file to get a new secret, or run \"chmod 600\" on it"
+    )]
+    Exposed(PathBuf),
 }
 
 impl Secret {
@@ -109,7 +122,7 @@ impl Secret {
         Ok(Self(Arc::new(Mutex::new(keys))))
     }
 
-    /// Derives a secret from a client password of any length, for clusters that have no secret. Takes some 10 ms.
+    /// Derives a secret from a client password, as earlier releases did. It only serves to recognize their stores. Takes some 10 ms.
     pub fn from_password(password: &str) -> Self {
         // One block of PBKDF2 (RFC 8018).
         let keyed = Hmac::<Sha256>::new_from_slice(password.as_bytes())

@@ -7,6 +7,8 @@ use annulet_net::tcp::{self, TcpStream};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::world::{NAMENODES, SECRET};
+
 use crate::history::{Outcome, Reply};
 
 /// Timeout for opening a connection.
@@ -31,12 +33,21 @@ pub(crate) struct RawClient {
     address: String,
     stream: TcpStream,
     input: BytesMut,
+    /// Whether the next reply is that to AUTH, which the caller does not see.
+    awaits_auth: bool,
 }
 
 impl RawClient {
+    /// Connects to a port. A NameNode is sent the cluster secret, without waiting for its reply: the NameNode may be paused.
     pub(crate) async fn connect(address: &str) -> Result<Self, String> {
         let stream = tcp::connect(address, CONNECT_TIMEOUT).await.map_err(|e| e.to_string())?;
-        Ok(Self { address: address.to_owned(), stream, input: BytesMut::new() })
+        let awaits_auth = NAMENODES.iter().any(|it| it.address() == address);
+        let mut client =
+            Self { address: address.to_owned(), stream, input: BytesMut::new(), awaits_auth };
+        if awaits_auth {
+            client.send(&[vec!["AUTH".to_owned(), SECRET.to_owned()]]).await?;
+        }
+        Ok(client)
     }
 
     /// Returns the name of the server's host.
@@ -72,6 +83,9 @@ impl RawClient {
             let parsed = parsed.map_err(|it| io::Error::new(io::ErrorKind::InvalidData, it))?;
             if let Some((answer, length)) = parsed {
                 self.input.advance(length);
+                if std::mem::take(&mut self.awaits_auth) {
+                    continue;
+                }
                 return Ok(answer);
             }
             if self.stream.read_buf(&mut self.input).await? == 0 {

@@ -67,7 +67,8 @@ fn outcome(result: Result<Value, Error>) -> Outcome {
 /// Connects a client of the library, however long it takes.
 async fn library(world: &Rc<SimCluster>, address: &str) -> Option<Client> {
     while !world.stop.get() {
-        match Options::new().timeout(std::time::Duration::from_secs(6)).connect([address]).await {
+        let options = Options::new().cluster_secret(crate::world::secret());
+        match options.timeout(std::time::Duration::from_secs(6)).connect([address]).await {
             Ok(client) => return Some(client),
             Err(error) => tracing::debug!(%error, "no cluster found"),
         }

@@ -12,6 +12,7 @@ use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
 use annulet_net::fs::sim::with_disk;
+use annulet_net::secret::Secret;
 use annulet_net::settings::SettingsTable;
 use annulet_net::sim::{self, Random};
 use annulet_ring::NodeRef;
@@ -30,6 +31,8 @@ pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// The hosts of the NameNodes. The second exists only in runs with etcd.
 pub(crate) const NAMENODES: [NameNodeHost; 2] =
     [NameNodeHost { number: 1, name: "n" }, NameNodeHost { number: 2, name: "m" }];
+/// The cluster secret of every run.
+pub(crate) const SECRET: &str = "the secret of a simulated cluster";
 /// Number of the first DataNode's host.
 const NODE_HOST_FIRST: u32 = 10;
 /// The beginning of the error with which a DataNode ends after leaving the cluster.
@@ -298,6 +301,10 @@ pub(crate) fn node_host(index: usize) -> u32 {
     NODE_HOST_FIRST + index as u32
 }
 
+pub(crate) fn secret() -> Secret {
+    Secret::new(SECRET).expect("the secret is long enough")
+}
+
 /// Runs the software of a NameNode's host.
 pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmoil::Result {
     world.boot(host.number, host.name);
@@ -310,6 +317,7 @@ pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmo
         bootstrap_nodes: world.initial_nodes,
         replicas: world.replication.replicas,
         replication: world.replication.mode.to_string(),
+        secret: Some(secret()),
         ..annulet_namenode::Config::default()
     };
     world.configure(host.number, &mut config);
@@ -355,6 +363,7 @@ async fn serve(
         namenode: world.namenode_addresses(),
         protected_mode: false,
         threads: WORKERS,
+        secret: Some(secret()),
         ..Config::default()
     };
     if let Some(plan) = world.persistence {

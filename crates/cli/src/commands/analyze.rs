@@ -23,8 +23,9 @@ pub(crate) async fn run(args: &AdminArgs) -> CliResult {
     let nodes: Vec<NodeRow> = AdminClient::connect(args).await?.query(&["NODES"]).await?;
     let tls = args.tls.client_context()?;
     let secret = secret::for_admin_command(args.secret_file.as_deref())?;
+    let secret = secret.ok_or_else(|| CliError::Failed(secret::ADVICE.to_owned()))?;
     let nodes = Vec::from_iter(nodes.into_iter().filter(|it| it.slots + it.replica_slots > 0));
-    let queries = nodes.iter().map(|node| ask(&node.addresses.peer, &tls, secret.as_ref()));
+    let queries = nodes.iter().map(|node| ask(&node.addresses.peer, &tls, &secret));
     let mut answers = Vec::new();
     let mut errors = Vec::new();
     for (node, answer) in nodes.iter().zip(join_all(queries).await) {
@@ -47,13 +48,11 @@ pub(crate) async fn run(args: &AdminArgs) -> CliResult {
 async fn ask(
     address: &str,
     tls: &TlsContext,
-    secret: Option<&Secret>,
+    secret: &Secret,
 ) -> Result<NodeAnalysis, Box<dyn Error>> {
     let stream = tls.connect(address, TIMEOUT).await?;
     let mut connection = Connection::over(stream).with_call_timeout(TIMEOUT);
-    if let Some(secret) = secret {
-        connection.prove(secret).await?;
-    }
+    connection.prove(secret).await?;
     let reply = connection.call(&["ANALYSIS"]).await?;
     Ok(serde_json::from_slice(reply.as_bytes().ok_or("the reply is no JSON document")?)?)
 }

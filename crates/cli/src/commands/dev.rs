@@ -9,7 +9,6 @@ use annulet_cluster::message::Addresses;
 use annulet_dashboard::Dashboard;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::{Config as NameNodeConfig, MemoryStore, MetaStore, NameNode, RedbStore};
-use annulet_net::secret::Secret;
 use annulet_net::settings::SettingsTable;
 use annulet_net::tcp;
 use annulet_ring::ShardedDatabases;
@@ -109,23 +108,18 @@ impl DevCluster {
     /// Returns the `given` settings of the NameNode, completed by those that follow from the DataNodes.
     fn namenode_settings(&self, given: NameNodeConfig) -> NameNodeConfig {
         let common = &self.common;
-        let password = common.requirepass.as_ref().map(|it| it.reveal().to_owned());
-        // The dashboard shows key names, so it gets the password of clients. An ACL file has no password that it could get.
-        let dashboard_password = given.dashboard_password.clone().or(password.clone());
-        let opens_dashboard = dashboard_password.is_some() || common.aclfile.is_none();
         NameNodeConfig {
             listen: self.namenode_address(),
             dashboard_listen: given
                 .dashboard_listen
                 .clone()
-                .or_else(|| dashboard_address(self.port - 1).filter(|_| opens_dashboard)),
-            dashboard_password,
+                .or_else(|| dashboard_address(self.port - 1)),
             bootstrap_nodes: usize::from(self.nodes),
             etcd: None,
             kubernetes_store: None,
             secret: common.secret.clone(),
             secret_file: common.secret_file.clone().or(given.secret_file.clone()),
-            password_secret: password.as_deref().map(Secret::from_password),
+            has_client_password: common.requirepass.is_some() || common.aclfile.is_some(),
             tls_cert_file: common.tls_cert_file.clone(),
             tls_key_file: common.tls_key_file.clone(),
             tls_ca_cert_file: common.tls_ca_cert_file.clone(),
@@ -324,7 +318,7 @@ fn banner(
         }
         (true, None) => "              these commands need the cluster secret in ANNULET_SECRET\n",
         (false, Some(_)) => {
-            "              these commands need the password in ANNULET_DATANODE__REQUIREPASS\n"
+            "              a new node needs the password in ANNULET_DATANODE__REQUIREPASS\n"
         }
         (false, None) => "",
     };

@@ -97,7 +97,14 @@ fn settings(args: &NamenodeArgs) -> CliResult<Config> {
     let config = config::load_namenode(args.config.as_deref(), &flags.concat())?;
     let secret = secret::load(args.secret_file.as_deref())?;
     let is_supervised = args.supervised;
-    Ok(Config { secret, password_secret: secret::from_password(), is_supervised, ..config })
+    let former_secret = config.etcd.as_ref().and_then(|_| secret::former());
+    Ok(Config {
+        secret,
+        former_secret,
+        is_supervised,
+        has_client_password: is_supervised,
+        ..config
+    })
 }
 
 fn banner(config: &Config, annulet: &str) -> String {

@@ -129,9 +129,6 @@ impl ClusterConfig {
                 return Err(source.error("requirepass", "password_file is set too; remove one"));
             }
         }
-        if let Some(password) = config.password().map(str::to_owned) {
-            config.namenode_settings.entry("dashboard_password".to_owned()).or_insert(password);
-        }
         source.apply(&mut config.datanode, Vec::from_iter(config.datanode_settings.clone()))?;
         source.apply(
             &mut NameNodeConfig::default(),

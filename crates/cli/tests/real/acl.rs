@@ -261,22 +261,6 @@ fn no_start_removes_the_password_or_deletes_all_users() {
 }
 
 #[test]
-fn an_acl_file_that_protects_anything_needs_a_cluster_secret() {
-    let mut cluster = Cluster::start(1);
-    let port = cluster.next_port();
-    let start = |file: &str| {
-        std::fs::write(cluster.directory.path().join("users.acl"), file).unwrap();
-        cluster.start_process(port, &["--aclfile", "users.acl"])
-    };
-    for file in ["user default off", "user default on nopass ~* +get", "user app on >pw", ""] {
-        let node = start(file);
-        wait::until("the node refuses", TIMEOUT, || node.log().contains("no cluster secret"));
-    }
-    let _node = start("user default on nopass ~* &* +@all");
-    wait_for_port(port);
-}
-
-#[test]
 fn a_user_may_watch_the_topology_without_the_secret_and_do_nothing_else() {
     let cluster = Cluster::start_with_secret(2, "the secret of this cluster");
     let port = cluster.ports()[0];

@@ -180,7 +180,7 @@ fn every_port_of_the_namenode_can_be_debugged_with_redis_cli() {
     assert!(redis_cli(port, &["INFO"]).contains("annulet"));
     let error = redis_cli(port, &["GET", "k"]);
     assert!(error.starts_with("ERR this is the NameNode"), "{error}");
-    let error = Client::connect(port).call(&["DRAIN", "nobody"]).text();
+    let error = Client::connect(port).prove("client").call(&["DRAIN", "nobody"]).text();
     assert!(error.contains("nobody"), "{error}");
 }
 

@@ -54,7 +54,8 @@ fn nodes_that_know_the_secret_form_a_cluster_and_others_are_refused_on_both_side
     cluster.assert_fair();
     assert_holds(newcomer, "k", 1000);
 
-    for (secret, why) in [(None, "has a secret"), (Some(ANOTHER), "secret mismatch")] {
+    let why = "secret mismatch";
+    for secret in [None, Some(ANOTHER)] {
         let port = cluster.next_port();
         let told = refusal(start(&cluster, port, secret), 1);
         assert!(told.contains(why) && told.contains("secret_file"), "{told}");
@@ -63,27 +64,6 @@ fn nodes_that_know_the_secret_form_a_cluster_and_others_are_refused_on_both_side
     }
     cluster.settle();
     cluster.assert_fair();
-}
-
-#[test]
-fn a_node_with_a_secret_does_not_obey_a_namenode_without_one() {
-    let mut cluster = Cluster::start(1);
-    let port = cluster.next_port();
-    let told = refusal(start(&cluster, port, Some(OURS)), 1);
-    assert!(told.contains("this side has no cluster secret"), "{told}");
-}
-
-#[test]
-fn a_node_with_a_password_does_not_join_where_nobody_asks_for_one() {
-    let mut cluster = Cluster::start(1);
-    let listen = cluster.next_port();
-    let namenode = cluster.namenode_address();
-    let listen = format!("127.0.0.1:{listen}");
-    let arguments = ["datanode", "--listen", &listen, "--namenode", &namenode];
-    let password = [("ANNULET_DATANODE__REQUIREPASS", "open sesame")];
-    let node = Process::start(cluster.directory.path(), "closed", &arguments, &password);
-    let told = refusal(node, 1);
-    assert!(told.contains("requirepass") && told.contains("openssl rand -hex 32"), "{told}");
 }
 
 #[test]
@@ -188,9 +168,11 @@ fn a_node_of_another_protocol_version_or_cluster_is_refused_with_the_reason_on_b
         (registration(PROTOCOL_VERSION + 1, None), "incompatible release: the node runs test"),
         (registration(PROTOCOL_VERSION, Some("another")), "the node belongs to cluster another"),
     ] {
+        let cluster_id = registration.cluster_id.as_deref().unwrap_or("-");
+        let identity = format!("{cluster_id} stranger {}", "0".repeat(32));
         let (verb, body) = ToNameNode::Register(registration).encode();
-        let mut anonymous = Client::connect(cluster.namenode_port());
-        let answer = anonymous.call(&[verb.to_string(), body.to_string()]).items();
+        let mut node = Client::connect(cluster.namenode_port()).prove(&identity);
+        let answer = node.call(&[verb.to_string(), body.to_string()]).items();
         assert_eq!(answer[0], Value::bulk("REFUSED"));
         assert!(answer[1].text().contains(why), "{answer:?}");
         wait::until("the NameNode has logged it", Duration::from_secs(5), || {

@@ -137,7 +137,7 @@ fn a_directory_in_use_of_another_cluster_or_format_or_outdated_stops_the_start()
 }
 
 #[test]
-fn a_node_that_is_refused_for_its_protocol_leaves_its_files_unchanged() {
+fn a_node_that_the_namenode_refuses_leaves_its_files_unchanged() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
     let port = cluster.ports()[0];
     fill(port, "k", KEYS);
@@ -149,20 +149,20 @@ fn a_node_that_is_refused_for_its_protocol_leaves_its_files_unchanged() {
 
     let namenode = TcpListener::bind(cluster.namenode_address()).expect("the NameNode's port");
     std::thread::spawn(move || {
-        let body = r#"{"refusal":"other_protocol","reason":"incompatible release"}"#;
+        let body = "cluster secret mismatch";
         let refusal = format!("*2\r\n$7\r\nREFUSED\r\n${}\r\n{body}\r\n", body.len());
         for stream in namenode.incoming().flatten() {
             for line in BufReader::new(&stream).lines().map_while(Result::ok) {
                 let answer = match line.as_str() {
                     "PING" => "+PONG\r\n",
-                    "REGISTER" => &refusal,
+                    "CHALLENGE" => &refusal,
                     _ => continue,
                 };
                 (&stream).write_all(answer.as_bytes()).expect("sent");
             }
         }
     });
-    assert_refused(&cluster, port, &directory, &["incompatible release"]);
+    assert_refused(&cluster, port, &directory, &["secret mismatch"]);
 }
 
 /// Lets all writes to the files of a node fail, or succeed again.

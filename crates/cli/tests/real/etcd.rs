@@ -506,3 +506,15 @@ fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
     cluster.add_node();
     cluster.settle();
 }
+
+#[test]
+fn a_store_of_a_cluster_without_a_secret_opens_with_one() {
+    let mut cluster = EtcdCluster::start_etcd(1, &[]);
+    // "/annulet/secret-fingerprint" and "none" in Base64.
+    let key = "L2FubnVsZXQvc2VjcmV0LWZpbmdlcnByaW50";
+    cluster.post("kv/put", &json!({ "key": key, "value": "bm9uZQ==" }));
+    cluster.start_namenode(cluster.namenodes[0], &[]);
+    cluster.leader();
+    let stored = cluster.post("kv/range", &json!({ "key": key }));
+    assert_ne!(stored["kvs"][0]["value"], "bm9uZQ==", "the fingerprint is still \"none\"");
+}

@@ -59,6 +59,7 @@ mod multi_node_commands;
 mod namenode_outage;
 mod namenode_restore;
 mod node_identity;
+mod password;
 mod persistence;
 mod ports;
 mod pubsub;

@@ -161,15 +161,15 @@ fn frames_that_lie_end_the_link_between_nodes_and_nothing_else() {
         b"*4\r\n$4\r\nCALL\r\n$1\r\n1\r\n$4\r\nScan\r\n$1073741825\r\n".to_vec(),
     ];
     for frame in frames {
-        let mut anonymous = Client::connect(port + PEER);
-        anonymous.send(&greeting).expect("sent");
-        let welcome = anonymous.read().expect("an answer").items();
+        let mut peer = Client::connect(port + PEER).prove(&format!("{cluster_id} stranger {inc}"));
+        peer.send(&greeting).expect("sent");
+        let welcome = peer.read().expect("an answer").items();
         assert_eq!(welcome[1], Value::bulk("ok"), "{welcome:?}");
-        anonymous.socket().write_all(&frame).expect("sent");
+        peer.socket().write_all(&frame).expect("sent");
         // The node may close the connection or answer, but must not hang.
-        anonymous.socket().shutdown(std::net::Shutdown::Write).expect("closed");
+        peer.socket().shutdown(std::net::Shutdown::Write).expect("closed");
         let mut answer = Vec::new();
-        if let Err(error) = anonymous.socket().read_to_end(&mut answer) {
+        if let Err(error) = peer.socket().read_to_end(&mut answer) {
             assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{}", frame.escape_ascii());
         }
         assert!(answer.len() < 10_000, "{} bytes", answer.len());

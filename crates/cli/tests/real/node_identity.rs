@@ -41,8 +41,11 @@ fn a_node_that_registers_twice_is_one_node() {
         "epoch_max": 1, "generation_max": 0, "version": 0,
     }))
     .expect("a registration");
+    let node = &registration.node;
+    let identity =
+        annulet_net::secret::node_identity(registration.cluster_id.as_deref(), &node.id, node.inc);
     let (verb, body) = ToNameNode::Register(registration).encode();
-    let mut second = Client::connect(cluster.namenode_port());
+    let mut second = Client::connect(cluster.namenode_port()).prove(&identity);
     let welcome = second.call(&[verb.to_string(), body.to_string()]).items();
     assert_eq!(welcome[0], Value::bulk("WELCOME"));
     assert_eq!(cluster.ask("NODES").as_array().map(Vec::len), Some(2));

@@ -126,11 +126,10 @@ impl DataNode {
     pub fn start(config: Config, workers: Arc<Workers>) -> Result<Self, StartError> {
         let mut resolved = config.resolve()?;
         let ports = &resolved.listen;
-        let secret = config.cluster_secret().map_err(ConfigError::from)?;
-        if secret.is_none() && !tcp::is_loopback(&ports.peer)? {
+        if config.has_default_secret() && !tcp::is_loopback(&ports.peer)? {
             return Err(ConfigError::NoSecret { listen: ports.peer.clone() }.into());
         }
-        let secret = secret.or_else(|| config.password_secret());
+        let secret = Some(config.cluster_secret().map_err(ConfigError::from)?);
         if let Some(drain) = &ports.drain
             && !config.drain_allow_remote
             && !tcp::is_loopback(drain)?
@@ -139,14 +138,6 @@ impl DataNode {
         }
         let tls = config.load_tls(&resolved.announce.peer).map_err(ConfigError::from)?;
         let acl = Acl::load(&config)?;
-        if config.aclfile.is_some() && secret.is_none() {
-            if !acl.is_declared_open() {
-                return Err(ConfigError::AclFileWithoutSecret.into());
-            }
-            tracing::warn!(
-                "aclfile lets anybody run any command; before you restrict the user default, set a cluster secret with --secret-file"
-            );
-        }
         let BoundPorts { clients, peer, drain, metrics, sentinel } = BoundPorts::bind(ports)?;
         let directory = config.data_dir.as_deref().map(DataDirectory::open).transpose();
         let directory = directory.map_err(|error| StartError::Disk(error.to_string()))?;
@@ -176,6 +167,7 @@ impl DataNode {
         let node = Arc::new(Node::new(config, resolved, resources, workers, control));
         if let Some(cluster) = identity.and_then(|identity| identity.cluster) {
             node.lifecycle.is_loading.store(true, Ordering::Relaxed);
+            credentials::recall_users(&node);
             assignment::join(&node, cluster.id, cluster.hash_seed);
         }
         node.scripts.info.get_or_init(|| metrics::script_info(&node));
@@ -207,6 +199,7 @@ impl DataNode {
                 spill::spiller::run(&spilling.memory, &spilling.lifecycle).await
             })?;
         }
+        tokio::spawn(credentials::remember_users(Arc::clone(&node)));
         tokio::spawn(watchdog::run(Arc::clone(&node)));
         tokio::spawn(sentinel::switch_clients(Arc::clone(&node)));
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));

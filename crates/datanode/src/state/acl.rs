@@ -58,12 +58,20 @@ impl Acl {
         }
     }
 
-    /// Returns whether the node's ACL file has a line that lets anybody run any command without a password. Such a file protects nothing.
-    pub(crate) fn is_declared_open(&self) -> bool {
-        let default = self.configured.default_user();
-        self.configured.is_default_stored()
-            && default.needs_no_password()
-            && default.is_unrestricted()
+    /// Uses the users that an earlier process of this node has known, until the NameNode tells the current ones.
+    pub(crate) fn recall(&self, encoded: &str) {
+        let known = self.configured.decode(&CommandTable, encoded, self.configured.default_user());
+        // A start with a password gives that password to a cluster that has none.
+        let is_open = |users: &Users| users.default_user().needs_no_password();
+        if !is_open(&known) || is_open(&self.configured) {
+            self.users.store(Arc::new(known));
+        }
+    }
+
+    /// Returns whether every client may run every command without a password.
+    pub(crate) fn is_open(&self) -> bool {
+        let users = self.users();
+        users.default_user().needs_no_password() && users.default_user().is_unrestricted()
     }
 
     pub(crate) fn users(&self) -> Arc<Users> {
@@ -100,7 +108,7 @@ impl Acl {
 }
 
 /// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
-pub(crate) fn apply(acl: &Acl, settings: &Settings, config: &Config, clients: &Clients) {
+pub(crate) fn apply(acl: &Acl, settings: &Settings, _config: &Config, clients: &Clients) {
     let version = settings.version_of(ACL);
     if version == acl.users().version && !acl.is_provisional() {
         return;
@@ -110,17 +118,6 @@ pub(crate) fn apply(acl: &Acl, settings: &Settings, config: &Config, clients: &C
         None => acl.configured.clone(),
     };
     users.version = version;
-    let is_rotated =
-        users.default_user().password_hashes() != acl.users().default_user().password_hashes();
-    if is_rotated
-        && config.requirepass.is_some()
-        && config.secret.is_none()
-        && config.secret_file.is_none()
-    {
-        tracing::warn!(
-            "the cluster secret is derived from requirepass, so that password still gives full control on this machine; set secret_file"
-        );
-    }
     if settings.version_of(ACL_RECOVERED) > acl.users().version {
         acl.first_trusted_generation.store(acl.generation() + 1, Ordering::Relaxed);
     }
@@ -181,15 +178,73 @@ pub(crate) fn write_file(users: &Users, path: &Path) -> Result<u64, AclSaveError
     let text: String = users.iter().map(|user| user.describe() + "\n").collect();
     // Several nodes may share the file.
     let temporary = path.with_added_extension(format!("{:x}.tmp", annulet_net::random::u64()));
+    replace_file(path, &temporary, &text).map(|()| users.with_stored_default().fingerprint())
+}
+
+/// Replaces a file atomically and durably, with one that only its owner can read. Blocks.
+pub(crate) fn replace_file(path: &Path, temporary: &Path, text: &str) -> Result<(), AclSaveError> {
     let write = || {
-        let file = fs::File::create(&temporary)?;
+        let file = fs::File::create(temporary)?;
         file.write_at(text.as_bytes(), 0)?;
         file.sync()?;
-        fs::rename(&temporary, path)?;
+        fs::rename(temporary, path)?;
         fs::sync_directory(&path.with_file_name("."))
     };
-    write().map(|()| users.with_stored_default().fingerprint()).map_err(|error| {
-        let _ = fs::remove(&temporary);
+    write().map_err(|error| {
+        let _ = fs::remove(temporary);
         AclSaveError { path: path.to_owned(), error }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_cluster::access::ClusterAccess;
+    use annulet_cluster::settings::SEEN_CREDENTIALS;
+
+    use super::*;
+
+    fn users(file: &str) -> Users {
+        Users::parse_file(&CommandTable, file.as_bytes()).unwrap()
+    }
+
+    fn access(values: BTreeMap<String, String>) -> ClusterAccess {
+        let mut settings = Settings::default();
+        settings.set(values, 1).unwrap();
+        ClusterAccess::of(&settings)
+    }
+
+    #[test]
+    fn the_namenode_reads_from_the_stored_users_whether_the_cluster_has_a_password() {
+        for (file, is_open, passwords) in [
+            ("", true, 0),
+            ("user default on nopass allkeys allchannels allcommands", true, 0),
+            ("user app on >a >b ~* &* +@all", true, 2),
+            ("user default on >a ~* &* +@all", false, 1),
+            ("user default on nopass ~* &* +@all -keys", false, 0),
+            ("user default off nopass ~* &* +@all\nuser nopass on >a ~* &* +@all", false, 1),
+            ("user default on >a ~a* &* +@all\nuser app off >a ~* &* +@all", false, 0),
+            ("user default on nopass (~* &* +@all) (~a +get)", false, 0),
+        ] {
+            let access = access(to_settings(&users(file)));
+            assert_eq!(
+                (access.is_open, access.password_hashes.len()),
+                (is_open, passwords),
+                "{file}"
+            );
+        }
+        // After `annulet reset-users`, the nodes return to the passwords of their own settings.
+        let reset = [(ACL, DEFAULT), (SEEN_CREDENTIALS, "1f")];
+        assert!(!access(reset.map(|(name, value)| (name.into(), value.into())).into()).is_open);
+    }
+
+    #[test]
+    fn the_recalled_users_replace_the_password_of_the_settings_and_do_not_remove_it() {
+        for (known, accepted) in [(Some(b"new".as_slice()), b"new"), (None, b"old")] {
+            let acl = Acl::new(Users::new(Some(b"old")));
+            acl.recall(&Users::new(None).with_default_password(known).encode());
+            for password in [b"old", b"new"] {
+                assert_eq!(acl.users().default_user().accepts(password), password == accepted);
+            }
+        }
+    }
 }

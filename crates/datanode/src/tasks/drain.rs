@@ -1,5 +1,6 @@
 //! Leaving the cluster: the state of a drain, and the telnet port that starts one.
 
+mod authorization;
 pub(crate) mod shutdown;
 
 use std::sync::Arc;
@@ -26,6 +27,8 @@ const LINE_BYTES_MAX: usize = 1024;
 const WORD_BYTES_MAX: usize = 8;
 /// A drain connection without input for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The answer to a command that needs a password.
+const PASSWORD_PROMPT: &str = "type the password, or a user name, a space and the password:";
 /// How often progress is shown.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -82,12 +85,16 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
     )
     .await?;
     let mut lines = LineReader::default();
+    // The line with the password. It is checked for each command, because the users may change.
+    let mut credential: Option<String> = None;
+    // The command that waits for the password.
+    let mut pending: Option<String> = None;
     loop {
         let line = match tokio::time::timeout(IDLE_TIMEOUT, lines.next(&mut stream)).await {
             Ok(line) => line?,
             Err(_) => return write_line(&mut stream, "closed: nothing was typed for 60 s").await,
         };
-        match line {
+        let mut line = match line {
             InputLine::Closed => return Ok(()),
             InputLine::TooLong => {
                 return write_line(
@@ -96,29 +103,51 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
                 )
                 .await;
             }
-            InputLine::Typed(line) => match line.trim() {
-                "k" => {
-                    if drain(node, &mut stream).await? {
-                        return Ok(());
-                    }
+            InputLine::Typed(line) => line,
+        };
+        if !authorization::allows(node, credential.as_deref()) {
+            let typed = line.trim_end_matches(['\r', '\n']);
+            if authorization::allows(node, Some(typed)) {
+                credential = Some(typed.to_owned());
+                line = pending.take().unwrap_or_else(|| "s".to_owned());
+            } else if pending.is_none() && matches!(typed.trim(), "k" | "s") {
+                write_line(&mut stream, PASSWORD_PROMPT).await?;
+                pending = Some(line);
+                continue;
+            } else if !matches!(typed.trim(), "q" | "") {
+                return refuse_password(node, &mut stream).await;
+            }
+        }
+        match line.trim() {
+            "k" => {
+                if drain(node, &mut stream).await? {
+                    return Ok(());
                 }
-                "s" => write_line(&mut stream, &status(node)).await?,
-                "q" => return Ok(()),
-                "" => {}
-                line if !is_typed(line) => {
-                    let what = match ForeignProtocol::of_line(line.as_bytes()) {
-                        Some(ForeignProtocol::Http) => "this is not an HTTP port",
-                        Some(_) | None => "the commands are k, s and q",
-                    };
-                    return write_line(&mut stream, &format!("closed: {what}")).await;
-                }
-                _ => {
-                    write_line(&mut stream, "unknown; k = drain and leave, s = status, q = close")
-                        .await?
-                }
-            },
+            }
+            "s" => write_line(&mut stream, &status(node)).await?,
+            "q" => return Ok(()),
+            "" => {}
+            line if !is_typed(line) => {
+                let what = match ForeignProtocol::of_line(line.as_bytes()) {
+                    Some(ForeignProtocol::Http) => "this is not an HTTP port",
+                    Some(_) | None => "the commands are k, s and q",
+                };
+                return write_line(&mut stream, &format!("closed: {what}")).await;
+            }
+            _ => {
+                write_line(&mut stream, "unknown; k = drain and leave, s = status, q = close")
+                    .await?
+            }
         }
     }
+}
+
+/// Answers a wrong password. The connection keeps its permit during the delay, which limits the rate of guesses.
+async fn refuse_password(node: &Node, stream: &mut TcpStream) -> std::io::Result<()> {
+    static LOG: LogRateLimiter = LogRateLimiter::new();
+    LOG.log(|others| tracing::warn!(others, "drain port: wrong password"));
+    tokio::time::sleep(Duration::from_millis(node.settings.initial.auth_failure_delay_ms)).await;
+    write_line(stream, "closed: wrong password, or the user may not run SHUTDOWN").await
 }
 
 /// Drains the node and shows progress. True: it is done, and the connection is to be closed.

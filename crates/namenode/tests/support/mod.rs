@@ -12,6 +12,7 @@ use annulet_cluster::message::{
     ToNode,
 };
 use annulet_cluster::view::View;
+use annulet_net::secret::{ClientHandshake, Secret, node_identity};
 use annulet_net::tcp::TcpListener;
 use annulet_net::{FrameReader, FrameWriter, random, tcp};
 use annulet_resp::{Limits, write_request};
@@ -25,10 +26,14 @@ use tokio::task::JoinHandle;
 /// A test that waits for something for this long is taken to hang.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The cluster secret of [`patient_config`] and of the fake nodes.
+pub(crate) const SECRET: &str = "the secret of this cluster";
+
 /// Returns the settings of a NameNode on a free port that does not declare a slow node dead.
 pub(crate) fn patient_config() -> annulet_namenode::Config {
     annulet_namenode::Config {
         listen: "127.0.0.1:0".to_owned(),
+        secret: Secret::new(SECRET).ok(),
         bootstrap_ms: 60_000,
         cluster_node_timeout: 3_600_000,
         ..Default::default()
@@ -77,6 +82,13 @@ impl Client {
     pub(crate) async fn connect(address: &str) -> Self {
         let stream = tcp::connect(address, HANG_TIMEOUT).await.expect("the NameNode listens");
         Self { stream: BufReader::new(stream) }
+    }
+
+    /// Connects, and authenticates with the cluster secret.
+    pub(crate) async fn admin(address: &str) -> Self {
+        let mut client = Self::connect(address).await;
+        assert_eq!(client.call(&["AUTH", SECRET]).await.text(), "OK");
+        client
     }
 
     pub(crate) async fn call(&mut self, words: &[&str]) -> Value {
@@ -307,6 +319,14 @@ impl Link {
         let (read, write) = stream.into_split();
         let mut reader = FrameReader::new(read, Limits::default());
         let mut writer = FrameWriter::new(write);
+        let identity = node_identity(None, &self.node.id, self.node.inc);
+        let mut caller = ClientHandshake::new(Secret::new(SECRET).unwrap(), identity);
+        let Ok(()) = writer.send(caller.challenge().map(str::as_bytes)).await else { return };
+        let Ok(Some(answer)) = reader.next().await else { return };
+        let proof = caller.prove(&Vec::from_iter(answer.iter())).expect("a challenge");
+        let Ok(()) = writer.send(proof.each_ref().map(String::as_bytes)).await else { return };
+        let Ok(Some(answer)) = reader.next().await else { return };
+        caller.check(&Vec::from_iter(answer.iter())).expect("the same secret");
         let mut outbox = vec![ToNameNode::Register(self.registration())];
         let mut beats = tokio::time::interval(Duration::from_millis(200));
         let mut sequence = 0;

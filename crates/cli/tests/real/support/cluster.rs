@@ -58,7 +58,7 @@ pub(crate) struct Cluster {
     last_port: u16,
     pub(crate) directory: TempDir,
     block: PortRange,
-    /// The cluster secret, which every process of the test has.
+    /// The cluster secret, which every process of the test has; `None`: they use the default secret.
     secret: Option<&'static str>,
     /// The settings of every process that starts from now on.
     pub(crate) variables: Vec<Variable>,
@@ -311,6 +311,8 @@ impl Cluster {
         let mut client = Client::connect(self.namenode_port());
         if let Some(secret) = self.secret {
             assert_eq!(client.call(&["AUTH", secret]), Value::ok());
+        } else {
+            client = client.prove("client");
         }
         let reply = client.call(&[command]);
         serde_json::from_str(&reply.text()).expect("a JSON document")

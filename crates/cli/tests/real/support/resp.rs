@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulet_net::secret::{ClientHandshake, default_file};
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, Socket, Type};
 
@@ -232,6 +233,18 @@ impl Client {
         let Some(tls) = tls else { return socket.write_all(bytes) };
         let mut stream = rustls::Stream::new(tls, socket);
         stream.write_all(bytes).and_then(|()| stream.flush())
+    }
+
+    /// Proves the default cluster secret under this identity, as a node does.
+    #[track_caller]
+    pub(crate) fn prove(mut self, identity: &str) -> Self {
+        let secret = default_file::load().expect("a usable file").expect("a server has created it");
+        let mut caller = ClientHandshake::new(secret, identity);
+        let answer = self.call(&caller.challenge()).items();
+        let nonce = answer[1].text();
+        let proof = caller.prove(&[b"CHALLENGE", nonce.as_bytes()]).expect("a challenge");
+        assert_eq!(self.call(&proof).items()[0], Value::bulk("PROVED"));
+        self
     }
 
     /// Returns the socket, for unusual uses.
