@@ -6,11 +6,13 @@ use std::time::Duration;
 use annulet_cluster::coordinator::{Event, LinkId};
 use annulet_cluster::message::{Registration, ToNameNode, ToNode};
 use annulet_net::{FrameReader, FrameWriter, Stream};
+use annulet_ring::NodeId;
 use bytes::Bytes;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 
 use crate::event_loop::{self, LoopInput};
+use crate::leader::LeaderHandle;
 
 /// Capacity of a node's queue of messages. When it is full the link is closed; the node connects again and gets the
 /// whole configuration instead.
@@ -23,13 +25,15 @@ const KEEPALIVE_HEARTBEATS: Range<u64> = 5..150;
 
 /// Serves the link until it ends.
 pub(crate) async fn run(
-    inbox: &mpsc::Sender<LoopInput>,
+    leader: &LeaderHandle,
     link: LinkId,
     mut reader: FrameReader<ReadHalf<Stream>>,
     writer: FrameWriter<WriteHalf<Stream>>,
     registration: Registration,
 ) {
+    let inbox = &leader.inbox;
     let node = registration.node.clone();
+    leader.contacts.record(&node.id);
     let (outgoing, messages) = mpsc::channel(LINK_MESSAGES_MAX);
     if inbox.send(LoopInput::Open { link, registration, outgoing }).await.is_err() {
         return;
@@ -37,7 +41,7 @@ pub(crate) async fn run(
     let heartbeats = Notify::new();
     tokio::select! {
         () = write(writer, messages, &heartbeats) => {}
-        reason = read(inbox, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "control link closed"),
+        reason = read(leader, &node.id, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "control link closed"),
     }
     // Fails only when the event loop has stopped.
     let _ = inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
@@ -81,7 +85,8 @@ async fn write(
 
 /// Passes the node's messages to the event loop. Returns why the link has ended.
 async fn read(
-    inbox: &mpsc::Sender<LoopInput>,
+    leader: &LeaderHandle,
+    id: &NodeId,
     reader: &mut FrameReader<ReadHalf<Stream>>,
     link: LinkId,
     heartbeats: &Notify,
@@ -101,8 +106,9 @@ async fn read(
         };
         if let ToNameNode::Heartbeat { .. } = message {
             heartbeats.notify_one();
+            leader.contacts.record(id);
         }
-        if inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
+        if leader.inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
             return "the NameNode is shutting down".to_owned();
         }
     }

@@ -60,7 +60,7 @@ pub(crate) struct ElectionState {
     /// The addresses of all NameNodes at the last successful poll, the leader first.
     pub(crate) namenodes: Vec<String>,
     /// Whether `namenodes` has the stand-bys. Else it has only the leader, until [`Self::add_standbys`] is called.
-    lists_standbys: bool,
+    pub(crate) lists_standbys: bool,
     /// Whether the leader's address is this NameNode's. The leader may be this NameNode's previous process, until its lease expires.
     pub(crate) is_own_address_first: bool,
     /// The address of the latest other leader that this NameNode has seen under its present lease.

@@ -489,7 +489,8 @@ async fn probe_identity(
     Ok(greet(stream).await)
 }
 
-async fn greet(stream: Stream) -> Option<NodeRef> {
+/// Sends a PROBE, and returns the node that has answered.
+pub(crate) async fn greet(stream: Stream) -> Option<NodeRef> {
     let (read, write) = tokio::io::split(stream);
     FrameWriter::new(write).send([b"PROBE".as_slice()]).await.ok()?;
     let mut reader = FrameReader::new(read, PROBE_LIMITS);

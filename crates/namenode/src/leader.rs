@@ -12,6 +12,7 @@ use annulet_ring::Generation;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::event_loop::{EffectDispatcher, EventLoop, INBOX_INPUTS_MAX, LoopInput};
+use crate::isolation::NodeContacts;
 use crate::publisher::TopologyPublisher;
 use crate::{MetaStore, StartError, StoreError};
 
@@ -23,6 +24,7 @@ const TICK: Duration = Duration::from_millis(50);
 pub(crate) struct LeaderHandle {
     pub(crate) inbox: mpsc::Sender<LoopInput>,
     pub(crate) publisher: Arc<TopologyPublisher>,
+    pub(crate) contacts: Arc<NodeContacts>,
 }
 
 /// A running event loop. It stops when this is dropped, and discards decisions that are not durable.
@@ -70,7 +72,11 @@ impl Leader {
         })
         .await
         .map_err(io::Error::other)??;
-        let handle = LeaderHandle { inbox, publisher: Arc::clone(&event_loop.publisher) };
+        let handle = LeaderHandle {
+            inbox,
+            publisher: Arc::clone(&event_loop.publisher),
+            contacts: Arc::default(),
+        };
         let (end, ended) = oneshot::channel();
         task::thread("naming", move || async move {
             // Fails only when the leader is dropped.

@@ -22,6 +22,7 @@ mod election;
 pub mod etcd;
 mod event_loop;
 mod info;
+mod isolation;
 pub mod kubernetes;
 mod leader;
 mod observer;

@@ -160,6 +160,12 @@ impl TopologyPublisher {
         ClusterAccess::of(self.state().view.settings())
     }
 
+    /// Returns each member with the address of its node port.
+    pub(crate) fn peer_addresses(&self) -> Vec<(annulet_ring::NodeRef, String)> {
+        let state = self.state();
+        state.view.members().iter().map(|it| (it.node.clone(), it.addresses.peer.clone())).collect()
+    }
+
     pub(crate) fn cluster_id(&self) -> ClusterId {
         self.state().cluster_id.clone()
     }

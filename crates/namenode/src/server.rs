@@ -17,6 +17,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::election::{Election, ElectionBackend, ElectionState, EtcdElection, KubernetesElection};
 use crate::etcd::Etcd;
+use crate::isolation::IsolationDetector;
 use crate::kubernetes::KubernetesApi;
 use crate::leader::{Leader, LeaderHandle};
 use crate::standbys::{self, NameNodeLocations};
@@ -317,6 +318,7 @@ async fn lead_when_elected(
     options: Options,
     is_supervised: bool,
 ) -> StoreError {
+    let mut isolation = IsolationDetector::default();
     loop {
         let term = election.won().await;
         let start_version = election.state.borrow().start_version.unwrap_or_default();
@@ -327,7 +329,12 @@ async fn lead_when_elected(
             let mut leader =
                 Leader::start(options, election.store(term), shared.tls.clone()).await?;
             shared.set_leader(Some(&leader));
-            Ok::<_, StartError>(leader.run().await?)
+            let handle = leader.handle.clone();
+            tokio::select! {
+                biased;
+                ended = leader.run() => Ok(ended.map(|()| "its event loop has ended".to_owned())?),
+                reason = isolation.isolated(shared, &handle) => Ok::<_, StartError>(reason),
+            }
         };
         // The event loop is not waited for: it may be in a request to the store, and what it decides reaches no connection any more.
         let reason = tokio::select! {
@@ -335,7 +342,7 @@ async fn lead_when_elected(
             result = lead => match result {
                 Err(StartError::Store(error @ (StoreError::SharedCorrupt { .. } | StoreError::UnknownFormat { .. } | StoreError::EpochConflict(_)))) => return error,
                 Err(error) => error.to_string(),
-                Ok(()) => "its event loop has ended".to_owned(),
+                Ok(reason) => reason,
             },
         };
         let has_led = shared.leader().is_some();

@@ -173,14 +173,8 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
             SessionAction::ControlLink(registration) => {
                 let Some(leader) = session.shared.leader() else { return };
                 let link = session.shared.next_link();
-                return control_link::run(
-                    &leader.inbox,
-                    link,
-                    reader,
-                    session.writer,
-                    *registration,
-                )
-                .await;
+                return control_link::run(&leader, link, reader, session.writer, *registration)
+                    .await;
             }
         }
     }

@@ -518,3 +518,24 @@ fn a_store_of_a_cluster_without_a_secret_opens_with_one() {
     let stored = cluster.post("kv/range", &json!({ "key": key }));
     assert_ne!(stored["kvs"][0]["value"], "bm9uZQ==", "the fingerprint is still \"none\"");
 }
+
+#[test]
+fn a_leader_that_no_datanode_reaches_resigns() {
+    let mut cluster = EtcdCluster::start_etcd(1, &[]);
+    let [open, blocked] = cluster.namenodes;
+    cluster.start_namenode(open, &[]);
+    let node = cluster.add_node_by(&address(open));
+    cluster.settle();
+    // The DataNode learns only this address, at which nothing listens.
+    cluster.start_namenode(blocked, &["--announce", &address(blocked + 1)]);
+    cluster.wait_for_standby();
+    cluster.take(open).kill();
+    assert_eq!(cluster.leader(), blocked);
+
+    cluster.start_namenode(open, &[]);
+    wait::until("the stand-by takes over", ELECTION_TIMEOUT, || is_leader(open));
+    let log = cluster.processes[&blocked].log();
+    assert!(log.contains("steps down: only 0 of 1 DataNodes reach it"), "{log}");
+    cluster.settle();
+    assert_eq!(Client::connect(node).call(&["CONFIG", "SET", "timeout", "0"]), Value::ok());
+}
