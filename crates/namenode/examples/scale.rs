@@ -1,6 +1,7 @@
 //! Measures one failover in a large cluster: DataNodes without data, and watchers, on real connections. `scripts/checks/namenode-scale` runs it.
 //!
-//! `scale NAMENODE NODES WATCHERS` needs a new NameNode with one replica that waits for that many nodes. It prints one line of JSON.
+//! `scale NAMENODE NODES WATCHERS` needs a new NameNode with one replica that waits for that many nodes, and whose cluster secret is
+//! [`support::SECRET`]. It prints one line of JSON.
 
 #[path = "../tests/support/mod.rs"]
 mod support;
