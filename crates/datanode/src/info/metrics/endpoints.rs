@@ -25,13 +25,15 @@ pub(crate) fn pages(
     opened: PortsOpenFlag,
 ) -> impl Fn(&str) -> Option<Response> + use<> {
     let node = Arc::clone(node);
-    let latest = RefCell::new((0, Response::ok("")));
+    let latest = RefCell::new((0, Response::ok(""), 0));
     move |path| match path {
         "/metrics" => {
             let now_ms = clock::boot_millis();
             let mut latest = latest.borrow_mut();
-            if latest.0 == 0 || now_ms >= latest.0 + INTERVAL_MS {
-                *latest = (now_ms, Response::ok(metrics(&node)));
+            // A new password hides the key names at once.
+            let generation = node.acl.generation();
+            if latest.0 == 0 || now_ms >= latest.0 + INTERVAL_MS || latest.2 != generation {
+                *latest = (now_ms, Response::ok(metrics(&node)), generation);
             }
             Some(latest.1.clone())
         }
