@@ -82,11 +82,17 @@ pub enum Mutant {
     M42,
     /// A member accepts changes for the copy of an earlier attempt to switch a database. In the model only.
     M43,
+    /// An owner does not fence off the earlier attempts of a request that is retried. In a scenario only.
+    M90,
+    /// An owner does not store the replies to forwarded writes, so only its replicas recognize a retry.
+    M91,
+    /// A forwarded write whose answer was lost is not retried.
+    M92,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -108,6 +114,8 @@ impl Mutant {
         Self::M39,
         Self::M40,
         Self::M41,
+        Self::M91,
+        Self::M92,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

@@ -53,8 +53,8 @@
 //! | The disk fails. | The client gets an error, and further writes are refused. Reads go on. |
 //!
 //! The error for a write is `-INDETERMINATE`, because the write has run and may or may not last. The error for a read is `-TRYAGAIN`.
-//! If another node had forwarded the write, that node retries it at the new owner. The record has carried the request's id and reply
-//! to the replica, so the new owner [knows](dedup) whether the write has run.
+//! If another node had forwarded the write, that node retries it. The record has carried the request's id and reply to the replica,
+//! so a new owner [knows](dedup) whether the write has run.
 //!
 //! # What checks this
 //!
@@ -109,7 +109,7 @@ pub(crate) struct Durability {
     pub(crate) resync_backlogs: ResyncBacklogs,
     /// The state that this node keeps as a replica of other nodes' slots.
     pub(crate) replica: ReplicaState,
-    /// The ids and replies of recent forwarded writes, so that a retry after a failover does not run a write twice.
+    /// The ids and replies of recent forwarded writes, so that a retry does not run a write twice.
     pub(crate) dedup: DedupTable,
     /// The data directory, if there is one.
     pub(crate) persistence: Option<Persistence>,

@@ -124,8 +124,14 @@ pub(crate) fn main() -> ExitCode {
                 switches.or(mutant.map(|it| matches!(it, Mutant::M33 | Mutant::M41)));
             options.full = full.or(mutant.map(|it| it == Mutant::M39));
             // M4 shows only if an owner loses the NameNode and still reaches its sync replicas, which is rare among all faults.
-            if mutant == Some(Mutant::M4) && options.faults == FaultKind::ALL {
-                options.faults = vec![FaultKind::Partition, FaultKind::Cut];
+            // M91 and M92 show only if a link breaks and no failover follows.
+            if matches!(mutant, Some(Mutant::M4 | Mutant::M91 | Mutant::M92))
+                && options.faults == FaultKind::ALL
+            {
+                options.faults = match mutant {
+                    Some(Mutant::M4) => vec![FaultKind::Partition, FaultKind::Cut],
+                    _ => vec![FaultKind::Partition],
+                };
                 options.replicas = replicas.or(Some(1));
                 options.replication = replication.or(Some(ReplicationMode::Sync));
             }

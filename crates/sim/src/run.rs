@@ -224,6 +224,10 @@ impl Simulation<'_> {
             Some(kind) => check::check_no_failover(checks, world, kind),
             None => {}
         }
+        // A node that loses the NameNode may be replaced, and its own clients then get errors.
+        if self.plan.is_short_outage() && world.hit.borrow().is_empty() {
+            check::check_no_client_errors(checks, world);
+        }
         self.is_checked = true;
     }
 

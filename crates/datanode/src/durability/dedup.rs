@@ -1,17 +1,20 @@
-//! Deduplication makes a forwarded request run exactly once, even if its owner fails before it has answered (R18).
+//! Deduplication makes a forwarded request run exactly once, even if its answer is lost (R18).
 //!
-//! The owner puts the request's id and reply into the same change record as the request's effects. So a replica has both or neither.
-//! If the answer is lost in a failover, the client's node sends the request again, to the new owner.
+//! The owner stores the request's id and reply, and puts them into the same change record as the request's effects. So a replica has
+//! both or neither. If the answer is lost, the client's node sends the request again, to the node that owns the slot by then.
 //!
-//! The new owner looks the id up. If it has a record, it repeats the reply. If it is sure that the request has not run, it runs the
-//! request. Otherwise it answers that the outcome is unknown.
+//! That node first [fences](DedupTable::fence_off) the earlier attempts, which may still be on their way or wait for their slot. Then it
+//! looks the id up. If it has a record, it repeats the reply. If it is sure that the request has not run, it runs the request.
+//! Otherwise it answers that the outcome is unknown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_ring::Slot;
+use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -22,8 +25,11 @@ const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// How long the stored replies of an idle client connection are kept for retries, in milliseconds.
 const KEPT_MS: u64 = 60_000;
 /// The longest time that a forwarded blocking command such as BLPOP waits before it is sent again, in milliseconds. Replies are stored
-/// for retries only for [`KEPT_MS`], so a request must be younger than that to be retried safely after a failover.
+/// for retries only for [`KEPT_MS`], so a request must be younger than that to be retried safely.
 pub(crate) const LONG_POLL_MS_MAX: u64 = 20_000;
+/// How long the fence against the requests of a process is kept if that process is no member, in milliseconds. No kernel retransmits
+/// the bytes of a closed connection for that long.
+const FENCE_KEPT_MS: u64 = 3_600_000;
 /// The approximate memory that one client connection takes in the deduplication table, without its stored replies, in bytes.
 const CONNECTION_BYTES: usize = 160;
 const HEADER_WORDS: usize = 5;
@@ -38,6 +44,9 @@ pub(crate) struct RequestId {
     pub(crate) client: u64,
     /// The number of the request on the client's connection.
     pub(crate) index: u64,
+    /// 0 for a whole request. The parts of a command with keys in several slots have a number from [`DedupTable::new_part`]. Only
+    /// the owner stores their replies, because each slot has its own change records and replicas.
+    pub(crate) part: u64,
 }
 
 /// The time at which the client's node forwarded a request.
@@ -49,6 +58,21 @@ pub(crate) struct SendTime {
     pub(crate) boot_ms: u64,
 }
 
+/// The earlier attempts of a request whose answers were lost.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct LostAttempts {
+    pub(crate) first: SendTime,
+    /// When the latest of the attempts was forwarded, in milliseconds since the machine of the client's node booted.
+    pub(crate) latest_ms: u64,
+}
+
+impl LostAttempts {
+    /// Returns the `earlier` attempts together with one more, which was sent at `sent`.
+    pub(crate) fn add(earlier: Option<Self>, sent: SendTime) -> Self {
+        Self { first: earlier.map_or(sent, |it| it.first), latest_ms: sent.boot_ms }
+    }
+}
+
 /// The data that a forwarded request carries, so that the owner can recognise a retry of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct DedupRequest {
@@ -57,14 +81,14 @@ pub(crate) struct DedupRequest {
     /// replies can be dropped.
     pub(crate) answered_below: u64,
     pub(crate) sent: SendTime,
-    /// If the request is a retry, this is the time of its first attempt, which the former owner did not answer.
-    pub(crate) first_attempt: Option<SendTime>,
+    /// Set if the request is a retry.
+    pub(crate) lost: Option<LostAttempts>,
     /// Whether a write to the same slot may follow this request in its batch of forwarded commands. If so, the reply is stored even if
     /// the request changes nothing, because a second run would see that later write.
     pub(crate) precedes_write: bool,
 }
 
-/// What a slot's new owner knows about the first attempt of a forwarded request that is retried after a failover.
+/// What a slot's owner knows about the first attempt of a forwarded request that is retried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PriorOutcome {
     /// The first attempt has had no effect, and never will. The retry may run.
@@ -74,14 +98,27 @@ pub(crate) enum PriorOutcome {
     Unknown,
 }
 
-/// The ids and replies of recent forwarded requests, which this node has received as a replica. If this node becomes the owner after a
-/// failover, it answers retries from this table instead of running them twice.
+/// The ids and replies of recent forwarded requests, which this node has run as the owner or received as a replica. The owner
+/// answers retries from this table instead of running them twice.
 #[derive(Debug, Default)]
 pub(crate) struct DedupTable {
     records: Mutex<DedupRecords>,
     /// For each slot, the topology version since which this node has held a copy of the slot. This node has received the stored
     /// replies only for requests from that version on.
     complete_since: OnceLock<Box<[AtomicU64]>>,
+    /// The fences by [origin](RequestId::origin). Every forwarded write reads them, and only retries change them.
+    fences: ArcSwap<BTreeMap<u64, RetryFence>>,
+    /// The latest number that a part of a command has got on this node.
+    last_part: AtomicU64,
+}
+
+/// Keeps the old requests of one forwarding node from running.
+#[derive(Debug, Clone, Copy)]
+struct RetryFence {
+    /// Requests that were sent up to this time do not run. The time is in milliseconds since the machine of their node booted.
+    sent_ms: u64,
+    /// When the fence was last raised, in milliseconds on this node's clock.
+    raised_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +153,7 @@ struct ConnectionRecords {
 #[derive(Debug)]
 struct RecordedReply {
     index: u64,
+    part: u64,
     slot: Slot,
     /// The bytes of the reply. They are empty if the reply was too long to record.
     reply: SmallVec<[u8; 16]>,
@@ -125,12 +163,17 @@ impl DedupRequest {
     /// Encodes the request's id and reply for the replicas, so that they can answer a retry, and passes the encoded parts to `seal`.
     /// If `reply` is `None` or too long, the reply is left out, and a retry is told that the outcome is unknown.
     pub(crate) fn encode_record(&self, reply: Option<&[u8]>, seal: impl FnOnce(&[&[u8]])) {
-        let RequestId { origin, client, index } = self.id;
+        let RequestId { origin, client, index, part } = self.id;
+        debug_assert_eq!(part, 0, "a replica would take a part for the whole request");
         let header: [u64; HEADER_WORDS] =
             [origin, client, index, self.answered_below, self.sent.boot_ms];
-        let reply = reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX).unwrap_or_default();
-        seal(&[header.map(u64::to_le_bytes).as_flattened(), reply]);
+        seal(&[header.map(u64::to_le_bytes).as_flattened(), storable(reply)]);
     }
+}
+
+/// Returns the bytes that are stored for a reply. They are empty if the reply is missing or too long.
+fn storable(reply: Option<&[u8]>) -> &[u8] {
+    reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX).unwrap_or_default()
 }
 
 impl RecordedReply {
@@ -147,16 +190,46 @@ impl DedupTable {
 
     /// Notes that this node has a new copy of a slot since topology `version`. The copy lacks the stored replies to earlier requests,
     /// so retries of those requests have an unknown outcome.
-    pub(crate) fn note_new_copy(&self, slot: Slot, version: u64, is_replicated: bool) {
-        if is_replicated || self.complete_since.get().is_some() {
-            self.complete_since(slot).store(version, Relaxed);
+    pub(crate) fn note_new_copy(&self, slot: Slot, version: u64) {
+        self.complete_since(slot).store(version, Relaxed);
+    }
+
+    /// Returns a number for the parts of a command that no earlier part on this node has had.
+    pub(crate) fn new_part(&self) -> u64 {
+        self.last_part.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Keeps the `lost` attempts of a retry from running. The caller must hold the locks of the retry's slots, and look the retry up
+    /// under the same locks. An earlier attempt has then either stored its reply, or will find the fence when it gets the locks.
+    ///
+    /// The fence also stops other requests that `origin` has sent as early. Their node is told so, and sends them again. In return,
+    /// one number for each node is enough, and it can outlive every late packet.
+    pub(crate) fn fence_off(&self, origin: u64, lost: LostAttempts, now_ms: u64) {
+        if self.fenced_until_ms(origin) >= Some(lost.latest_ms) || mutant::is(Mutant::M90) {
+            return;
         }
+        self.fences.rcu(|fences| {
+            let mut fences = BTreeMap::clone(fences);
+            // Another thread may have raised the fence further meanwhile.
+            let sent_ms = fences.get(&origin).map_or(0, |it| it.sent_ms).max(lost.latest_ms);
+            fences.insert(origin, RetryFence { sent_ms, raised_ms: now_ms });
+            fences
+        });
+    }
+
+    /// Returns whether a request must not run, because a retry may have replaced it. The answer is final only while the request's
+    /// slots are locked.
+    #[inline(never)]
+    pub(crate) fn is_fenced(&self, request: &DedupRequest) -> bool {
+        self.fenced_until_ms(request.id.origin) >= Some(request.sent.boot_ms)
+    }
+
+    fn fenced_until_ms(&self, origin: u64) -> Option<u64> {
+        self.fences.load().get(&origin).map(|it| it.sent_ms)
     }
 
     /// Stores the id and reply of a forwarded request, which the owner has replicated as the `annotation` of the request's changes.
-    /// Returns `None` if `annotation` is malformed. The caller must hold the slot's lock.
-    ///
-    /// If the table then exceeds `bytes_max`, the replies of the connections that have been idle the longest are dropped.
+    /// Returns `None` if `annotation` is malformed. See [`Self::store`].
     pub(crate) fn insert(
         &self,
         slot: Slot,
@@ -168,6 +241,31 @@ impl DedupTable {
         let words = header.as_chunks::<8>().0;
         let [origin, client, index, answered_below, sent_ms] =
             std::array::from_fn(|at| u64::from_le_bytes(words[at]));
+        let request = DedupRequest {
+            id: RequestId { origin, client, index, part: 0 },
+            answered_below,
+            sent: SendTime { boot_ms: sent_ms, ..SendTime::default() },
+            ..DedupRequest::default()
+        };
+        self.store(slot, &request, Some(reply), now_ms, bytes_max);
+        Some(())
+    }
+
+    /// Stores the id and reply of a forwarded request that has run on `slot`. The caller must hold the slot's lock.
+    ///
+    /// If the table then exceeds `bytes_max`, the replies of the connections that have been idle the longest are dropped.
+    pub(crate) fn store(
+        &self,
+        slot: Slot,
+        request: &DedupRequest,
+        reply: Option<&[u8]>,
+        now_ms: u64,
+        bytes_max: u64,
+    ) {
+        let RequestId { origin, client, index, part } = request.id;
+        let (answered_below, sent_ms) = (request.answered_below, request.sent.boot_ms);
+        let recorded =
+            RecordedReply { index, part, slot, reply: SmallVec::from_slice(storable(reply)) };
         let mut records = self.records.lock();
         let DedupRecords { origins, bytes, .. } = &mut *records;
         let connection = origins.entry(origin).or_default().connections.entry(client).or_default();
@@ -179,7 +277,6 @@ impl DedupTable {
                 + connection.replies.iter().map(RecordedReply::bytes).sum::<usize>();
             connection.replies.shrink_to(64);
         }
-        let recorded = RecordedReply { index, slot, reply: SmallVec::from_slice(reply) };
         connection.bytes += recorded.bytes();
         connection.replies.push(recorded);
         (connection.sent_ms, connection.received_ms) = (connection.sent_ms.max(sent_ms), now_ms);
@@ -192,7 +289,6 @@ impl DedupTable {
                 if kept_ms == 0 { u64::MAX } else { (now_ms + 1).saturating_sub(kept_ms) };
             records.drop_received_before(before_ms);
         }
-        Some(())
     }
 
     /// Returns the approximate memory that the stored request ids and replies use, in bytes.
@@ -201,30 +297,29 @@ impl DedupTable {
     }
 
     /// Returns whether the first attempt of a retried request has run, and its reply if that is known. This node must already serve
-    /// the slot as its owner, so that no more records can arrive from the former owner.
+    /// the slot as its owner, so that no more records can arrive from a former owner. `slots` are the slots of the request.
     pub(crate) fn look_up(
         &self,
-        slot: Slot,
+        slots: &[Slot],
         id: RequestId,
         first_attempt: SendTime,
     ) -> PriorOutcome {
         let records = self.records.lock();
-        if first_attempt.topology
-            < self.complete_since(slot).load(Relaxed).max(records.forgotten_at)
-        {
+        let complete_since = slots.iter().map(|slot| self.complete_since(*slot).load(Relaxed));
+        if first_attempt.topology < complete_since.fold(records.forgotten_at, u64::max) {
             return PriorOutcome::Unknown;
         }
         let Some(origin) = records.origins.get(&id.origin) else { return PriorOutcome::NotRun };
         let replies = origin.connections.get(&id.client).map_or(&[][..], |it| &it.replies);
+        let is_later =
+            |it: &RecordedReply| it.part == 0 && [it.slot] == slots && it.index > id.index;
         // The latest record counts: an earlier one may be from an attempt that a failover has undone.
-        match replies.iter().rfind(|it| it.index == id.index) {
+        match replies.iter().rfind(|it| (it.index, it.part) == (id.index, id.part)) {
             Some(found) if !found.reply.is_empty() => PriorOutcome::Replied(found.reply.to_vec()),
             Some(_) => PriorOutcome::Unknown,
             None if first_attempt.boot_ms <= origin.dropped_until_ms => PriorOutcome::Unknown,
             // A later request on the same slot has run, so this one has run too, but it has left no record.
-            None if replies.iter().any(|it| it.slot == slot && it.index > id.index) => {
-                PriorOutcome::Unknown
-            }
+            None if id.part == 0 && replies.iter().any(is_later) => PriorOutcome::Unknown,
             None => PriorOutcome::NotRun,
         }
     }
@@ -238,6 +333,15 @@ impl DedupTable {
         records.origins.retain(|origin, it| !it.connections.is_empty() || is_member(*origin));
         if records.origins.len() < before {
             records.forgotten_at = version;
+        }
+        let is_kept =
+            |origin, it: &RetryFence| is_member(origin) || now_ms < it.raised_ms + FENCE_KEPT_MS;
+        if !self.fences.load().iter().all(|(origin, it)| is_kept(*origin, it)) {
+            self.fences.rcu(|fences| {
+                let mut fences = BTreeMap::clone(fences);
+                fences.retain(|origin, it| is_kept(*origin, it));
+                fences
+            });
         }
     }
 }
@@ -263,12 +367,12 @@ mod tests {
     const SENT: SendTime = SendTime { topology: 5, boot_ms: 1000 };
 
     fn id(client: u64, index: u64) -> RequestId {
-        RequestId { origin: 7, client, index }
+        RequestId { origin: 7, client, index, part: 0 }
     }
 
     fn table() -> DedupTable {
         let table = DedupTable::default();
-        table.note_new_copy(SLOT, SENT.topology, true);
+        table.note_new_copy(SLOT, SENT.topology);
         table
     }
 
@@ -283,29 +387,32 @@ mod tests {
     fn a_retry_gets_its_reply_or_runs_only_if_nothing_after_it_has() {
         let table = table();
         insert(&table, id(1, 4), b":1\r\n", 0);
-        assert_eq!(table.look_up(SLOT, id(1, 4), SENT), PriorOutcome::Replied(b":1\r\n".to_vec()));
-        assert_eq!(table.look_up(SLOT, id(1, 5), SENT), PriorOutcome::NotRun);
-        assert_eq!(table.look_up(SLOT, id(2, 4), SENT), PriorOutcome::NotRun);
-        assert_eq!(table.look_up(SLOT, id(1, 3), SENT), PriorOutcome::Unknown);
+        assert_eq!(
+            table.look_up(&[SLOT], id(1, 4), SENT),
+            PriorOutcome::Replied(b":1\r\n".to_vec())
+        );
+        assert_eq!(table.look_up(&[SLOT], id(1, 5), SENT), PriorOutcome::NotRun);
+        assert_eq!(table.look_up(&[SLOT], id(2, 4), SENT), PriorOutcome::NotRun);
+        assert_eq!(table.look_up(&[SLOT], id(1, 3), SENT), PriorOutcome::Unknown);
     }
 
     #[test]
     fn a_record_that_may_be_missing_never_lets_a_request_run_again() {
         let table = table();
         let before_the_copy = SendTime { topology: SENT.topology - 1, ..SENT };
-        assert_eq!(table.look_up(SLOT, id(1, 0), before_the_copy), PriorOutcome::Unknown);
+        assert_eq!(table.look_up(&[SLOT], id(1, 0), before_the_copy), PriorOutcome::Unknown);
         insert(&table, id(1, 0), &vec![b'x'; REPLY_BYTES_MAX + 1], 0);
-        assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
+        assert_eq!(table.look_up(&[SLOT], id(1, 0), SENT), PriorOutcome::Unknown);
 
         table.expire(KEPT_MS + 1, SENT.topology, |_| true);
-        assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
+        assert_eq!(table.look_up(&[SLOT], id(1, 0), SENT), PriorOutcome::Unknown);
         assert_eq!(
-            table.look_up(SLOT, id(1, 1), SendTime { boot_ms: 1001, ..SENT }),
+            table.look_up(&[SLOT], id(1, 1), SendTime { boot_ms: 1001, ..SENT }),
             PriorOutcome::NotRun
         );
 
         table.expire(KEPT_MS + 1, SENT.topology + 1, |_| false);
-        assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
+        assert_eq!(table.look_up(&[SLOT], id(1, 0), SENT), PriorOutcome::Unknown);
     }
 
     #[test]
@@ -319,8 +426,39 @@ mod tests {
         });
         assert_eq!(table.bytes(), 0);
         for client in [1, 2] {
-            assert_eq!(table.look_up(SLOT, id(client, 0), SENT), PriorOutcome::Unknown);
+            assert_eq!(table.look_up(&[SLOT], id(client, 0), SENT), PriorOutcome::Unknown);
         }
+    }
+
+    #[test]
+    fn each_part_of_a_command_has_its_own_reply() {
+        let table = table();
+        let [ran, other] = [(); 2].map(|()| RequestId { part: table.new_part(), ..id(1, 4) });
+        let request = DedupRequest { id: ran, sent: SENT, ..DedupRequest::default() };
+        table.store(SLOT, &request, Some(b":1\r\n"), 0, u64::MAX);
+        assert_eq!(table.look_up(&[SLOT], ran, SENT), PriorOutcome::Replied(b":1\r\n".to_vec()));
+        assert_eq!(table.look_up(&[SLOT], other, SENT), PriorOutcome::NotRun);
+        assert_eq!(table.look_up(&[SLOT], id(1, 4), SENT), PriorOutcome::NotRun);
+        table.note_new_copy(SLOT, SENT.topology + 1);
+        assert_eq!(table.look_up(&[SLOT], ran, SENT), PriorOutcome::Unknown);
+    }
+
+    #[test]
+    fn a_fence_stops_the_earlier_requests_of_one_node_and_outlives_their_replies() {
+        let table = table();
+        let is_fenced = |origin, boot_ms| {
+            let id = RequestId { origin, ..id(1, 0) };
+            let sent = SendTime { boot_ms, ..SENT };
+            table.is_fenced(&DedupRequest { id, sent, ..DedupRequest::default() })
+        };
+        table.fence_off(7, LostAttempts { first: SENT, latest_ms: 2000 }, 0);
+        table.fence_off(7, LostAttempts::add(None, SENT), 0);
+        assert!(is_fenced(7, 2000) && !is_fenced(7, 2001) && !is_fenced(8, 2000));
+        table.expire(FENCE_KEPT_MS, SENT.topology, |_| true);
+        table.expire(FENCE_KEPT_MS - 1, SENT.topology, |_| false);
+        assert!(is_fenced(7, 2000));
+        table.expire(FENCE_KEPT_MS, SENT.topology, |_| false);
+        assert!(!is_fenced(7, 2000));
     }
 
     #[test]
@@ -331,7 +469,7 @@ mod tests {
             insert(&table, id(client, 0), &reply, client);
             assert!(table.records.lock().bytes <= TABLE_BYTES_MAX);
         }
-        assert_eq!(table.look_up(SLOT, id(0, 0), SENT), PriorOutcome::Unknown);
-        assert_eq!(table.look_up(SLOT, id(99, 0), SENT), PriorOutcome::Replied(reply));
+        assert_eq!(table.look_up(&[SLOT], id(0, 0), SENT), PriorOutcome::Unknown);
+        assert_eq!(table.look_up(&[SLOT], id(99, 0), SENT), PriorOutcome::Replied(reply));
     }
 }

@@ -88,7 +88,7 @@ pub(super) fn switched_error(call: &Call<'_>) -> Error {
     let reason =
         format!("The mode of database {} was switched while the command was under way", call.db);
     // The first attempt of a retry may have run.
-    match call.spec.is_write() && call.dedup.is_some_and(|it| it.first_attempt.is_some()) {
+    match call.spec.is_write() && call.dedup.is_some_and(|it| it.lost.is_some()) {
         true => Error::Indeterminate { reason },
         false => Error::TryAgain { reason },
     }
@@ -144,7 +144,9 @@ pub(super) fn admit<'n, T>(
 fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
     let slot = guard.slot();
     let is_write = call.spec.is_write();
-    if node.slots.fence.rejects(slot, call.routed_by) {
+    if node.slots.fence.rejects(slot, call.routed_by)
+        || call.dedup.is_some_and(|it| node.durability.dedup.is_fenced(it))
+    {
         return Err(Refusal::NotRun(NotRun::NotOwner));
     }
     match guard.companion().access(is_write) {

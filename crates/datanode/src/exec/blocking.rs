@@ -26,7 +26,7 @@ use super::call::{Call, NotRun, OwnedCall, Slots, is_null};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::offload;
-use super::unblock::{Attempt, call_of, head_of, is_orphaned, retry, run, serve_keys};
+use super::unblock::{Attempt, call_of, head_of, is_given_up, is_orphaned, retry, run, serve_keys};
 use crate::blocked_clients::{BlockedRequest, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
@@ -102,7 +102,7 @@ async fn wait_for_element(
     let mut changes = node.slots.changes();
     let mut turn = None;
     let mut pinned = PinnedValues::default();
-    let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
+    let is_retry = request.dedup.is_some_and(|dedup| dedup.lost.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let waiter = loop {
         let refuses_writes = (has_disk_fault(node)
@@ -174,6 +174,7 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
         && node.slots.holds(slot)
         && !node.slots.fence.rejects(slot, request.routed_by)
         && !is_orphaned(node, request)
+        && !is_given_up(node, request)
         && node.memory.commands.databases.current(request.db) == request.db
     {
         // An unavailable slot becomes available with a change, which ends the wait below.

@@ -26,7 +26,7 @@ pub(crate) struct Call<'a> {
     pub(crate) now: UnixMillis,
     /// Whether the client is blocked in this command. It was admitted when it arrived, and is not refused later.
     pub(crate) is_blocked: bool,
-    /// Set if the request may be retried after a failover, or is such a retry.
+    /// Set if the request may be retried when its answer is lost, or is such a retry.
     pub(crate) dedup: Option<&'a DedupRequest>,
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
     pub(crate) tracker_id: u64,

@@ -100,7 +100,7 @@ impl<'n> Invocation<'n> {
     }
 
     /// Makes the reply wait until the message with this number has reached the other nodes. The number 0 stands for no message.
-    fn wait_for_message(&mut self, number: u64) {
+    pub(super) fn wait_for_message(&mut self, number: u64) {
         if number > 0 {
             let hold = self.hold.get_or_insert_default();
             hold.last_message = hold.last_message.max(number);

@@ -1,14 +1,19 @@
 //! The slots of a command that has been admitted.
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_commands::{Context, Run, SlotContext};
+use annulet_net::clock;
 use annulet_resp::Reply;
 use annulet_store::{OwnedEntries, SlotGuard};
 use bytes::BytesMut;
 
-use super::call::{Call, NotRun, is_null, outcome_unknown};
+use super::call::{Call, NotRun, Slots, is_null, outcome_unknown};
 use super::invoke::Invocation;
 use crate::durability::dedup::PriorOutcome;
+use crate::gated::PUBLISHED_LATER;
+use crate::state::buffer_budget::BufferClass;
 use crate::state::slots::SlotLock;
+use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::{CallReport, Completion};
 
 /// Values of at least this many bytes are read after their slot is unlocked.
@@ -46,39 +51,61 @@ impl<'n> LockedSlots<'_, 'n> {
         result
     }
 
-    /// Seals the command's changes together with its [deduplication record](crate::durability::dedup).
+    /// Stores the command's [deduplication record](crate::durability::dedup), and seals it together with the command's changes.
     #[inline(never)]
     pub(super) fn record_reply(&mut self, call: &Call<'_>, reply: Option<&[u8]>) {
-        let (Some(dedup), [guard]) = (call.dedup, &mut *self.guards) else { return };
+        let (Some(dedup), [guard, others @ ..]) = (call.dedup, &mut *self.guards) else { return };
         // A blocking command that finds nothing has not ended.
         let waits_on = matches!(call.spec.run, Run::Blocking(_))
             && !dedup.precedes_write
             && reply.is_some_and(is_null);
         let has_published = self.invocation.deferred.as_ref().is_some_and(|it| it.has_published);
-        if guard.is_replicated()
-            && !waits_on
-            && (dedup.precedes_write || has_published || guard.has_unsealed_changes())
-        {
+        let is_replicated = guard.is_replicated() && others.is_empty() && dedup.id.part == 0;
+        let may_have_written =
+            if is_replicated { guard.has_unsealed_changes() } else { call.spec.is_write() };
+        if waits_on || !(dedup.precedes_write || has_published || may_have_written) {
+            return;
+        }
+        let node = self.invocation.node;
+        if !mutant::is(Mutant::M91) {
+            let bytes_max = node.memory.budget.limit(BufferClass::Deduplication);
+            node.durability.dedup.store(
+                guard.slot(),
+                dedup,
+                reply,
+                clock::boot_millis(),
+                bytes_max,
+            );
+        }
+        if is_replicated {
             self.invocation.mark_messages_pending();
             dedup.encode_record(reply, |record| guard.seal(record));
             self.invocation.has_sealed = true;
         }
     }
 
-    /// Answers a retry whose first attempt has or may have run. Returns `None` if it has to run.
+    /// Answers a retry whose first attempt has or may have run. Returns `None` if it has to run. In both cases no earlier attempt runs
+    /// afterwards.
     #[cold]
     pub(super) fn replay(&mut self, call: &Call<'_>) -> Option<BytesMut> {
         let dedup = call.dedup?;
-        let table = &self.invocation.node.durability.dedup;
-        match table.look_up(self.guards.first()?.slot(), dedup.id, dedup.first_attempt?) {
+        let lost = dedup.lost?;
+        let node = self.invocation.node;
+        let slots: Slots = self.guards.iter().map(SlotLock::slot).collect();
+        // A node forwards nothing to itself, so the lost attempts of a local retry went to a former owner.
+        if call.routed_by != NOT_FORWARDED {
+            node.durability.dedup.fence_off(dedup.id.origin, lost, clock::boot_millis());
+        }
+        match node.durability.dedup.look_up(&slots, dedup.id, lost.first) {
             PriorOutcome::NotRun => None,
-            PriorOutcome::Replied(reply) => Some(reply[..].into()),
+            PriorOutcome::Replied(reply) => {
+                // The messages and invalidations of the first attempt may still be on their way.
+                self.invocation.wait_for_message(PUBLISHED_LATER);
+                Some(reply[..].into())
+            }
             PriorOutcome::Unknown => {
-                let error = outcome_unknown(
-                    &self.invocation.node.network,
-                    call.spec,
-                    "its slot has another owner, which has no record of it",
-                );
+                let reason = "its answer was lost, and the owner of its slot has no record of it";
+                let error = outcome_unknown(&node.network, call.spec, reason);
                 Some(Completion::error(&error, CallReport::default()).reply)
             }
         }

@@ -106,7 +106,7 @@ pub(crate) fn execute_buffered(
     out: &mut BytesMut,
     version: Version,
 ) -> Result<Executed, NotRun> {
-    if call.dedup.is_some_and(|dedup| dedup.first_attempt.is_some())
+    if call.dedup.is_some_and(|dedup| dedup.lost.is_some())
         && let Some(executed) = replay(node, call, slots, out)?
     {
         return Ok(executed);
@@ -131,7 +131,7 @@ pub(crate) fn execute_buffered(
     result
 }
 
-/// Answers a retry after a failover if its first attempt has or may have run. Returns `None` if it has to run.
+/// Answers a retry if its first attempt has or may have run. Returns `None` if it has to run.
 #[cold]
 pub(super) fn replay(
     node: &Node,

@@ -129,6 +129,11 @@ fn try_serve(
     let mut state = waiter.state.lock();
     let call = call_of(&waiter.request);
     match *state {
+        WaiterState::Waiting if is_given_up(node, &waiter.request) => {
+            // Its task ends the wait. The node of the client sends the request again if it still needs it.
+            waiter.wake.notify_one();
+            return QueueStep::Next;
+        }
         WaiterState::Waiting if !is_orphaned(node, &waiter.request) => {}
         WaiterState::Offloaded => return QueueStep::Stop,
         _ => return QueueStep::Next,
@@ -183,6 +188,11 @@ pub(super) fn call_of(request: &BlockedRequest) -> Call<'_> {
         reply_credit: request.reply_credit,
         ..head_of(request).call(request.args.as_args())
     }
+}
+
+/// Returns whether the node of the client may no longer wait for the answer to a request, because it has sent a retry.
+pub(super) fn is_given_up(node: &Node, request: &BlockedRequest) -> bool {
+    request.dedup.as_ref().is_some_and(|it| node.durability.dedup.is_fenced(it))
 }
 
 /// Returns whether the node of the client has left the cluster, was declared dead, or is out of service.

@@ -75,7 +75,7 @@ pub(crate) enum DeferReason {
     /// waiting on this node.
     Overloaded,
     /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the credit, or
-    /// the limit on reply bytes or on running time.
+    /// the limit on reply bytes or on running time, or the command is behind the fence of a retry.
     Full,
     /// The command is returned to the forwarding node without running, because its reply needs a credit of this many bytes.
     NeedsCredit(u32),
@@ -428,8 +428,18 @@ impl FrameHeader {
 
     /// Returns what happens to a command that was tried and has not run.
     #[cold]
-    fn defer_reason(&self, node: &Node, not_run: NotRun, may_wait: bool) -> DeferReason {
+    fn defer_reason(
+        &self,
+        node: &Node,
+        call: &Call<'_>,
+        not_run: NotRun,
+        may_wait: bool,
+    ) -> DeferReason {
         match not_run {
+            // If its sender still waits for it, a new attempt passes the fence.
+            _ if call.dedup.is_some_and(|it| node.durability.dedup.is_fenced(it)) => {
+                DeferReason::Full
+            }
             // With an older topology than the sender's, this node may be about to get the slot.
             NotRun::NotOwner if node.topology.view().version() >= self.topology => {
                 DeferReason::NotOwner
@@ -515,7 +525,7 @@ impl FrameHeader {
                     Err(not_run) => {
                         // The attempt may have taken long, for example that of a script.
                         *now_micros = clock::unix_micros();
-                        let reason = self.defer_reason(node, not_run, may_wait);
+                        let reason = self.defer_reason(node, &call, not_run, may_wait);
                         is_over = reason == DeferReason::Full
                             || matches!(reason, DeferReason::NeedsCredit(_))
                                 && now_micros.abs_diff(began_micros) >= FRAME_MICROS_MAX;

@@ -185,7 +185,7 @@ pub(crate) fn assign_slot(
     }
     let is_replica = decision.role == Role::Replica;
     if !had_copy || dropped.is_some() || was_owner && is_replica {
-        node.durability.dedup.note_new_copy(slot, version, is_replica);
+        node.durability.dedup.note_new_copy(slot, version);
     }
     if !guard.companion().may_write() {
         node.durability.replication.detach(guard);

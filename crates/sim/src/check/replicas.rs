@@ -79,7 +79,7 @@ pub(crate) fn check_no_client_errors(checks: &mut Checkers, world: &SimCluster) 
     for ClientError { at, host, text } in world.client_errors.borrow().iter() {
         if !crashed.contains(host) {
             checks.violated(format!(
-                "R18: at {at:?} a client of {host} gets {text:?}, and the only fault is a crash of {crashed:?}"
+                "R18: at {at:?} a client of {host} gets {text:?}, which the only fault does not excuse; crashed: {crashed:?}"
             ));
         }
     }

@@ -18,6 +18,12 @@ const GRAY_PERCENT: u64 = 40;
 /// Percentage of the other seeds with synchronous replicas in which a node is isolated, fails over and gets slots again, all before
 /// the requests that were sent to it arrive.
 const LATE_REQUESTS_PERCENT: u64 = 25;
+/// The stream of random numbers that chooses the seeds with a short outage.
+const SHORT_OUTAGE_STREAM: u64 = 0x64_a703;
+/// Percentage of seeds with synchronous replicas whose only event is a short partition. If no other kind is allowed, half have one.
+const SHORT_OUTAGE_PERCENT: u64 = 5;
+/// The duration of that partition in milliseconds. It is long enough to break links, and ends before commands time out.
+const SHORT_OUTAGE_MS: Range<u64> = 1_500..3_800;
 /// The largest number of gray failures of a run.
 const FAULTS_MAX: u64 = 3;
 /// Durations in milliseconds. The second and third range begin just after a retransmission, so the next one comes late.
@@ -58,8 +64,19 @@ impl RunPlan {
         if self.single_fault.is_some() || kinds.is_empty() {
             return;
         }
-        let count = if random.percent(SINGLE_FAULT_PERCENT) {
-            kinds = vec![pick(&mut random, &kinds)];
+        let is_short_outage = self.replication.is_sync()
+            && kinds.contains(&FaultKind::Partition)
+            && Random::new(seed, SHORT_OUTAGE_STREAM).percent(if kinds.len() == 1 {
+                50
+            } else {
+                SHORT_OUTAGE_PERCENT
+            });
+        let count = if random.percent(SINGLE_FAULT_PERCENT) || is_short_outage {
+            kinds = vec![if is_short_outage {
+                FaultKind::Partition
+            } else {
+                pick(&mut random, &kinds)
+            }];
             self.single_fault = Some(kinds[0]);
             self.initial_nodes = 3 + random.below(2) as usize;
             (self.changes, self.faults) = (Vec::new(), Vec::new());
@@ -74,7 +91,9 @@ impl RunPlan {
         for _ in 0..count {
             let kind = pick(&mut random, &kinds);
             let mut lasts = duration(&mut random, kind);
-            if self.single_fault.is_some() {
+            if is_short_outage {
+                lasts = between(&mut random, SHORT_OUTAGE_MS);
+            } else if self.single_fault.is_some() {
                 lasts = lasts.max(self.takeover_limit().unwrap_or(SINGLE_FAULT_MIN));
             }
             self.add_fault(kind, between(&mut random, 0..work_ms / 2), lasts);
@@ -94,6 +113,12 @@ impl RunPlan {
     fn add_fault(&mut self, kind: FaultKind, at: Duration, lasts: Duration) {
         self.work = self.work.max(at + lasts + WORK_AFTER_FAULT);
         self.faults.push(Fault { lasts: Some(lasts), ..Fault::new(at, kind) });
+    }
+
+    /// Returns whether the only event is a partition that is too short to excuse an error.
+    pub(crate) fn is_short_outage(&self) -> bool {
+        let is_short = |it: &Fault| it.lasts.is_some_and(|lasts| lasts < SINGLE_FAULT_MIN);
+        self.single_fault == Some(FaultKind::Partition) && self.faults.iter().all(is_short)
     }
 
     /// Returns the time within which other nodes have to take over from the victim of the only fault; `None` if they need not.

@@ -25,6 +25,7 @@ mod replicas;
 mod restart;
 mod scan;
 mod scripts;
+mod short_outage;
 mod tracking;
 mod transactions;
 mod wait;

@@ -3,7 +3,10 @@
 //!
 //! A link belongs to one worker thread, so its state needs no lock. The state is never borrowed across an `await` or while a
 //! handler takes an answer, because the handler may send another request on the same link. Only
-//! [`ResponseHandler::note_overdue`] and [`ResponseHandler::has_left`] are called with the state borrowed.
+//! [`ResponseHandler::note_overdue`], [`ResponseHandler::has_left`] and [`ResponseHandler::is_repeatable`] are called with the state
+//! borrowed.
+
+mod timeouts;
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -13,7 +16,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
 use annulet_net::clock;
-use annulet_resp::{Args, Progress, RequestParser, write_request};
+use annulet_resp::{Args, Progress, RequestParser};
 use annulet_ring::NodeRef;
 use bytes::{Buf, BytesMut};
 
@@ -39,9 +42,6 @@ use crate::util::time_slice;
 const RETIRE_GRACE: Duration = Duration::from_millis(300);
 /// A connection to another node checks this often for requests whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// Sets when to send a health check (`PROBE`) to a node that has unanswered requests: after a silence of `peer_timeout_ms` divided by
-/// this number.
-const PROBE_AFTER_SHARE: u64 = 6;
 /// This node waits this many milliseconds beyond the deadline of a request, so that an answer which the other node sends at the
 /// deadline can still arrive.
 const ANSWER_GRACE_MS: u64 = 250;
@@ -79,7 +79,7 @@ pub(crate) struct PeerLink {
     /// Wakes the task that owns the socket when there is something to send.
     wake: Signal,
     /// Whether the connection closes as soon as all its requests are answered. Set when this node stops or rejoins the cluster, or
-    /// when the other node has left the cluster or is out of service.
+    /// when the other node has left the cluster, is out of service or has been silent for too long.
     retiring: Cell<bool>,
 }
 
@@ -101,7 +101,7 @@ struct LinkState {
     probed: bool,
     /// Whether a request has timed out while a `PROBE` was unanswered. The connection then does not count as idle.
     is_suspect: bool,
-    /// The reason why the connection has ended, or `None` while it works.
+    /// The reason why the connection takes no more requests, or `None` while it works.
     broken: Option<String>,
 }
 
@@ -164,17 +164,19 @@ impl PeerLinks {
         let member = member.clone();
         let running = Rc::clone(&link);
         tokio::task::spawn_local(async move {
+            let has_left =
+                || format!("{} has left the cluster or is out of service", member.node.id);
             let opened = tokio::select! {
                 biased;
-                opened = reachability::open(&node, &member, LinkPurpose::Link) => opened,
+                opened = reachability::open(&node, &member, LinkPurpose::Link) => opened.map_err(|it| it.to_string()),
+                // After a failover, the queued requests must not wait for the timeout of the connection.
+                () = running.retired(&node) => Err(has_left()),
                 never = running.report_overdue_forever() => never,
             };
             let reason = match opened {
-                Err(error) => error.to_string(),
+                Err(reason) => reason,
                 Ok(socket) => match running.run(&node, socket).await {
-                    Ok(()) => {
-                        format!("{} has left the cluster or is out of service", member.node.id)
-                    }
+                    Ok(()) => has_left(),
                     Err(error) => format!(
                         "the connection to {} at {} broke: {error}",
                         member.node.id, member.addresses.peer
@@ -183,7 +185,8 @@ impl PeerLinks {
             };
             // The link leaves the list first, so that a handler which retries its request gets a new link.
             worker.local::<PeerLinks>().0.borrow_mut()[index] = None;
-            running.fail(&reason);
+            running.fail(&reason, |_| false);
+            debug_assert!(running.is_idle(), "a request has got no final outcome");
         });
         link
     }
@@ -310,7 +313,7 @@ impl PeerLink {
                 () = &mut sweep, if !self.is_idle() || self.state.borrow().is_suspect => {
                     self.sweep();
                     let heard = socket.traffic.reads != std::mem::replace(&mut reads, socket.traffic.reads);
-                    self.check_silence(node, &mut socket, heard)?;
+                    self.check_silence(node, &mut socket, heard);
                     sweep.set(tokio::time::sleep(SWEEP_INTERVAL));
                 }
                 () = &mut retired => return Ok(()),
@@ -470,119 +473,5 @@ impl PeerLink {
             };
             self.delays.note(kind, Some(node.clone()), request.sent_ms);
         }
-    }
-
-    /// Tells the handlers of all requests that have been unanswered for [`SWEEP_INTERVAL`].
-    fn report_overdue(&self, now_ms: u64) {
-        let interval_ms = SWEEP_INTERVAL.as_millis() as u64;
-        for request in self.state.borrow().pending.iter() {
-            // The timeout counts from when the request was queued, or from its latest partial answer.
-            let heard_ms = request.deadline.saturating_sub(request.timeout_ms);
-            if heard_ms + interval_ms <= now_ms {
-                request.handler.note_overdue();
-            }
-        }
-    }
-
-    /// Reports overdue requests while the connection is being opened.
-    async fn report_overdue_forever<T>(&self) -> T {
-        loop {
-            tokio::time::sleep(SWEEP_INTERVAL).await;
-            self.report_overdue(clock::boot_millis());
-        }
-    }
-
-    /// Ends the requests whose deadline has passed, and the requests whose handler no longer needs an answer.
-    fn sweep(&self) {
-        let now = clock::boot_millis();
-        self.report_overdue(now);
-        let left = self.state.borrow().pending.ids(|in_flight| in_flight.handler.has_left());
-        for id in left {
-            let mut state = self.state.borrow_mut();
-            state.pending.remove(id);
-            if !state.output.cancel(id) {
-                state.output.drop_request(id);
-            }
-            self.wake.raise();
-        }
-        if now < self.state.borrow().receiving_until_ms {
-            return;
-        }
-        let late = self.state.borrow().pending.ids(|in_flight| in_flight.deadline <= now);
-        for id in late {
-            let (in_flight, unsent) = {
-                let mut state = self.state.borrow_mut();
-                state.is_suspect = state.probed;
-                (state.pending.remove(id), state.output.cancel(id))
-            };
-            if let Some(in_flight) = in_flight {
-                self.note_delay(&in_flight);
-                let reason = format!("{} does not answer", self.to.id);
-                // The other node runs only complete frames, so a request whose frame was cancelled did not run.
-                let answer = if unsent {
-                    LinkResponse::Unsent(&reason)
-                } else {
-                    LinkResponse::Unknown { reason: &reason, may_fail_over: true }
-                };
-                in_flight.handler.answered(in_flight.token, answer);
-            }
-        }
-    }
-
-    /// Sends a health check (`PROBE`) if the other node has been silent for a while, and fails if the silence lasts too long.
-    ///
-    /// A slow answer alone is no failure, because a command may be waiting for its slot. But a healthy node answers a `PROBE` at once.
-    /// `heard` says whether bytes have arrived since the last check.
-    fn check_silence(
-        &self,
-        node: &Node,
-        socket: &mut Socket,
-        heard: bool,
-    ) -> Result<(), LinkError> {
-        let mut state = self.state.borrow_mut();
-        let now_ms = clock::boot_millis();
-        if heard {
-            state.heard(now_ms);
-        }
-        let silent_ms = now_ms.saturating_sub(state.heard_ms);
-        if silent_ms >= self.timeout_ms {
-            return Err(LinkError::Silent { ms: silent_ms });
-        }
-        if state.probed {
-            // The network may be at fault, or a worker may be busy.
-            node.network.unreachable.note_stall(&self.to, now_ms);
-        } else if silent_ms >= self.timeout_ms / PROBE_AFTER_SHARE {
-            state.probed = true;
-            write_request(&mut socket.output, [b"PROBE".as_slice()]);
-        }
-        Ok(())
-    }
-
-    /// Marks the connection as broken, and fails all its unanswered requests. A request that was already moved to the socket is
-    /// reported as "may have run", and any other request as "not sent".
-    fn fail(&self, reason: &str) {
-        let (ids, unsent, mut output) = {
-            let mut state = self.state.borrow_mut();
-            // Set before any handler runs, so that no handler can add a request which would never get an outcome.
-            state.broken = Some(reason.to_owned());
-            let output = std::mem::take(&mut state.output);
-            (
-                state.pending.ids(|_| true),
-                InFlightRequests::<InFlightRequest>::first_id(state.given),
-                output,
-            )
-        };
-        for id in ids {
-            let in_flight = self.state.borrow_mut().pending.remove(id);
-            if let Some(in_flight) = in_flight {
-                self.note_delay(&in_flight);
-                let answer = match id >= unsent || output.cancel(id) {
-                    true => LinkResponse::Unsent(reason),
-                    false => LinkResponse::Unknown { reason, may_fail_over: true },
-                };
-                in_flight.handler.answered(in_flight.token, answer);
-            }
-        }
-        debug_assert!(self.state.borrow().pending.is_empty(), "a request has got no final outcome");
     }
 }

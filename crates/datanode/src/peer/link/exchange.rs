@@ -42,6 +42,7 @@ struct ResponseCollector {
     parts: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
     is_long_poll: bool,
+    is_repeatable: bool,
 }
 
 /// A request that was sent to another node. Dropping this value tells that node to stop working on the request.
@@ -60,33 +61,37 @@ impl PendingResponse {
 }
 
 /// Sends one request to another node, and returns a handle for awaiting the outcome. `encode` gets the id of the request and writes
-/// the message. `deadline` is in milliseconds since boot.
+/// the message. `deadline` is in milliseconds since boot. For `is_repeatable`, see [`ResponseHandler::is_repeatable`].
 pub(crate) fn exchange(
     link: &PeerLink,
     deadline: u64,
+    is_repeatable: bool,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
-    send(link, deadline, false, encode)
+    send(link, deadline, false, is_repeatable, encode)
 }
 
 /// Sends a request like [`exchange`], for a command such as BLPOP that is meant to wait at the other node.
 pub(crate) fn long_poll(
     link: &PeerLink,
     deadline: u64,
+    is_repeatable: bool,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
-    send(link, deadline, true, encode)
+    send(link, deadline, true, is_repeatable, encode)
 }
 
 fn send(
     link: &PeerLink,
     deadline: u64,
     is_long_poll: bool,
+    is_repeatable: bool,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
     let (sender, receiver) = oneshot::channel();
     let done = RefCell::new(Some(sender));
-    let exchange = Rc::new(ResponseCollector { parts: RefCell::default(), done, is_long_poll });
+    let exchange =
+        Rc::new(ResponseCollector { parts: RefCell::default(), done, is_long_poll, is_repeatable });
     let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
     if let Err(error) = link.ask((handler, 0), clock::boot_millis(), deadline, encode) {
         exchange.answered(0, LinkResponse::Unsent(&error.to_string()));
@@ -97,6 +102,10 @@ fn send(
 impl ResponseHandler for ResponseCollector {
     fn is_long_poll(&self) -> bool {
         self.is_long_poll
+    }
+
+    fn is_repeatable(&self, _: usize) -> bool {
+        self.is_repeatable
     }
 
     fn has_left(&self) -> bool {

@@ -14,8 +14,7 @@ pub(crate) enum LinkResponse<'a> {
     /// The request may or may not have run. The connection broke after the request was sent, no answer came in time, or a replica or
     /// the disk did not acknowledge the write.
     ///
-    /// `may_fail_over` says whether the other node may be replaced by a replica. Only then is it worth waiting to retry the
-    /// request.
+    /// `may_fail_over` is false if the other node stays the owner and has given the write up. A retry would not help then.
     Unknown { reason: &'a str, may_fail_over: bool },
 }
 
@@ -31,6 +30,12 @@ pub(crate) trait ResponseHandler {
     /// Tells the handler that one of its requests has been unanswered for 50 ms or longer. The link repeats this call
     /// until the answer comes. The handler must not use the link meanwhile.
     fn note_overdue(&self) {}
+
+    /// Returns whether the request can be sent again although it may have run. If not, it waits for its answer until its deadline,
+    /// even if the link is silent. The handler must not use the link meanwhile.
+    fn is_repeatable(&self, _token: usize) -> bool {
+        true
+    }
 
     /// Returns whether the request is meant to wait at the other node, so that a late answer does not show a delay.
     fn is_long_poll(&self) -> bool {

@@ -22,7 +22,6 @@ use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
 use crate::peer::{PeerResponse, long_poll};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
-use crate::session::connection::failover::InDoubtRequest;
 use crate::session::connection::features::{BlockedCall, RemoteWait};
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
@@ -109,10 +108,6 @@ async fn run(
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
             return Ok(());
         }
-        if let Some(reason) = shared.pending_failover_reason(slot) {
-            retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
-            continue;
-        }
         // The wait goes on after a switch of the database's mode, unless a lost attempt may have taken an element in the old mode.
         let current = shared.node.memory.commands.databases.current(db);
         if current != db && shared.local_retry(command.reply_index).is_none() {
@@ -125,6 +120,8 @@ async fn run(
         }
         let turn_ms = match spec.run {
             _ if was_declined => 0,
+            // A retry returns at once, so that the command is no longer in doubt while it waits.
+            _ if shared.local_retry(command.reply_index).is_some() => 0,
             // The first poll returns at once with the ID that `$` stands for. A retry after a broken link or a failover needs it.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
             _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
@@ -320,12 +317,12 @@ async fn ask(
         clock::boot_millis() + keepalive_ms + shared.node.settings.initial.forward_timeout_ms;
     let mut request_id = 0;
     let sent = shared.retryable_send_time();
-    let owner = route.owner.peer().clone();
     let ids = sent
         .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
         .unwrap_or_default();
     shared.debug_assert_retries_have_ids([command.reply_index], &ids);
-    let answer = long_poll(&route.owner, deadline, |id, out| {
+    let is_repeatable = sent.is_some() || !head.spec.is_write();
+    let answer = long_poll(&route.owner, deadline, is_repeatable, |id, out| {
         request_id = id;
         BlockRequest {
             id,
@@ -352,11 +349,8 @@ async fn ask(
             let Some(sent) = sent else {
                 return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
             };
-            shared.note_in_doubt(
-                command.reply_index,
-                InDoubtRequest { spec: head.spec, slot, owner, sent, reason },
-            );
-            // The failover gets the whole timeout, even if an earlier poll has failed too.
+            shared.note_in_doubt(command.reply_index, head.spec, sent, &reason);
+            // The retry gets the whole timeout, even if an earlier poll has failed too.
             retry.renew();
             Ok(WaitOutcome::NotRun)
         }

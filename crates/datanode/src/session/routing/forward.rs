@@ -181,14 +181,6 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             *progress_ms = now;
         }
         let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
-        if let Some(reason) = shared.pending_failover_reason(slot) {
-            let wait_reason = WaitReason::Unreachable(reason);
-            wait_reason.note_delay(node, node.topology.view().owner(slot), command.arrival_ms);
-            if !is_late(*progress_ms) {
-                return AttemptOutcome::Stalled(wait_reason);
-            }
-            return fail(&wait_reason.error(&node.network, slot));
-        }
         let redirects = shared.redirects(command.head.db);
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,

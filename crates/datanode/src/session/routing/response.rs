@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_net::clock;
 
 use crate::exec::accounting::RequestArgs;
@@ -10,7 +11,6 @@ use crate::exec::latency::Execution;
 use crate::node::Node;
 use crate::peer::wire::forward::{ForwardResponse, ForwardResult};
 use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
-use crate::session::connection::failover::InDoubtRequest;
 use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
@@ -44,6 +44,14 @@ impl ResponseHandler for ConnectionState {
 
     fn note_progress(&self, id: usize, now_ms: u64) {
         self.order().note_frame_progress(id, now_ms);
+    }
+
+    fn is_repeatable(&self, id: usize) -> bool {
+        let order = self.order();
+        order.frame(id).is_none_or(|frame| {
+            frame.retryable_since.is_some()
+                || frame.commands.iter().all(|it| it.settled || !it.spec.is_write())
+        })
     }
 
     fn note_overdue(&self) {
@@ -206,29 +214,20 @@ impl ConnectionState {
     }
 
     /// Handles a batch of forwarded commands whose response was lost, so that the commands may have run. Reads that are safe to repeat
-    /// are tried again. The other commands are retried after a failover if that is possible, and fail otherwise.
+    /// are tried again. The other commands are retried if they have ids, and fail otherwise.
     fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
         self.tried_at(change(&self.node));
         let mut order = self.order();
         let retryable = order
             .frame(id)
-            .filter(|_| may_fail_over)
-            .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since?)));
+            .filter(|_| may_fail_over && !mutant::is(Mutant::M92))
+            .and_then(|it| it.retryable_since);
         for (index, command, again) in order.all_unknown(id) {
             let stalled = FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()));
-            let settled = match retryable.clone() {
+            let settled = match retryable {
                 _ if again => stalled,
-                Some((owner, sent)) => {
-                    self.note_in_doubt(
-                        command.reply_index,
-                        InDoubtRequest {
-                            spec: command.spec,
-                            slot: command.slot,
-                            owner,
-                            sent,
-                            reason: reason.to_owned(),
-                        },
-                    );
+                Some(sent) => {
+                    self.note_in_doubt(command.reply_index, command.spec, sent, reason);
                     stalled
                 }
                 None => {

@@ -4,6 +4,7 @@
 //! Each owner runs its part atomically. A command whose slots are all on one node is therefore atomic, unless it is so large
 //! that it runs in [chunks](super::chunked).
 
+mod doubts;
 mod request;
 
 use std::cell::{Cell, RefCell};
@@ -19,19 +20,18 @@ use annulet_resp::{
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use self::doubts::WriteDoubts;
 pub(crate) use self::request::SplitRequest;
 use super::backpressure::{SendPermit, wait_for_credit, wait_for_window};
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
-use crate::durability::dedup::SendTime;
-use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
+use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
 use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
 use crate::peer::{LinkResponse, PeerLink, PendingResponse, ResponseHandler, exchange};
 use crate::session::barrier::BarrierCommand;
-use crate::session::connection::failover::InDoubtRequest;
 use crate::session::connection::frame::Route;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
@@ -85,7 +85,7 @@ async fn run(
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
     retry.since_ms = command.waiting_since_ms(*progress_ms);
-    let target = Some(ReplyTarget { index: command.reply_index, is_retryable: false });
+    let target = Some(ReplyTarget { index: command.reply_index, has_one_slot: false });
     let merged =
         run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, target, Some(permit))
             .await;
@@ -121,8 +121,8 @@ pub(crate) async fn run_parts(
     run_parts_until(shared, split, keys, report, &mut Retry::new(&shared.node), None, None).await
 }
 
-/// Runs the parts of a barrier command, such as a transaction, on their owners. If the command `has_one_slot` and its owner
-/// [fails](crate::session::connection::failover), it is retried on the new owner where possible, but never runs twice.
+/// Runs the parts of a barrier command, such as a transaction, on their owners. If the command `has_one_slot`, it can be
+/// [retried](crate::session::connection::failover) even after a failover.
 pub(crate) async fn run_for_barrier(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -130,7 +130,7 @@ pub(crate) async fn run_for_barrier(
     has_one_slot: bool,
 ) -> Result<MergedReply, Error> {
     let retry = &mut Retry::new(&shared.node);
-    let target = Some(ReplyTarget { index: command.reply_index, is_retryable: has_one_slot });
+    let target = Some(ReplyTarget { index: command.reply_index, has_one_slot });
     run_parts_until(shared, split, 0..split.keys(), &command.report, retry, target, None).await
 }
 
@@ -138,8 +138,8 @@ pub(crate) async fn run_for_barrier(
 #[derive(Clone, Copy)]
 struct ReplyTarget {
     index: ReplyIndex,
-    /// Whether a write whose response is lost may be retried after a failover. Otherwise it fails.
-    is_retryable: bool,
+    /// Whether the command is one request on one slot, so that the replicas of that slot can recognize a retry.
+    has_one_slot: bool,
 }
 
 /// Runs a multi-key command for a range of its keys, and tries again for those keys whose parts have not run. A command that is part of
@@ -153,7 +153,7 @@ async fn run_parts_until(
     target: Option<ReplyTarget>,
     mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
-    let retry_as = target.filter(|it| it.is_retryable).map(|it| it.index);
+    let mut doubts = WriteDoubts::new(shared, split.head.spec, target);
     let merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let parts = Rc::new(SplitParts::new(merged, Arc::clone(&shared.node.clients)));
     let _interest = Interest(&parts);
@@ -163,24 +163,25 @@ async fn run_parts_until(
     let is_urgent =
         |todo: &[usize]| has_begun(todo) && (shared.is_abandoned() || shared.client.is_ending());
     loop {
-        if let Some(reason) = retry_as.and_then(|_| shared.pending_failover_reason(split.slot(0))) {
-            retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;
-            continue;
-        }
-        let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
-        let ids = retryable
-            .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
-            .unwrap_or_default();
-        shared.debug_assert_retries_have_ids(retry_as, &ids);
         let owners = shared.node.topology.view().members().len().min(todo.len());
         let credit =
             target.filter(|_| !is_urgent(&todo)).map(|it| shared.book_for_task(it.index, owners));
         let reply_credit = credit.as_ref().map_or(UNLIMITED_CREDIT, |it| it.bytes);
-        let keys_left = std::mem::take(&mut todo);
-        let local =
-            send_parts(shared, split, &parts, keys_left, retry.deadline(), &ids, reply_credit);
+        let mut next_keys = doubts.next_keys(&mut todo);
+        let has_postponed = !todo.is_empty();
+        let owners = sort_by_owner(shared, &mut next_keys, |key| split.slot(key));
+        let ids = doubts.begin_attempt(&next_keys, &owners)?;
+        let local = send_parts(
+            shared,
+            split,
+            &parts,
+            (next_keys, owners),
+            retry.deadline(),
+            &ids,
+            reply_credit,
+        );
         if let Some((part, args)) = local {
-            let dedup = retry_as.and_then(|index| shared.local_retry(index)).map(Box::new);
+            let dedup = doubts.local_retry().map(Box::new);
             run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());
             let call = OwnedCall { dedup, reply_credit, ..OwnedCall::new(split.head, args) };
             match run_local(shared, call).await {
@@ -198,7 +199,7 @@ async fn run_parts_until(
 
         report.borrow_mut().merge(std::mem::take(&mut parts.state.borrow_mut().report));
         let Failures { refusal, obstacle, needed_credit } =
-            take_failures(shared, split, &mut parts.state.borrow_mut(), retryable, &mut todo)?;
+            take_failures(split, &mut parts.state.borrow_mut(), &mut doubts, &mut todo)?;
         if !todo.is_empty() {
             parts.count_merged();
             shared.return_used_credit();
@@ -206,6 +207,9 @@ async fn run_parts_until(
         if obstacle.is_none() {
             // Every owner has answered. That is progress, even if an answer is an error.
             retry.renew();
+        } else if doubts.is_in_doubt() {
+            // The owner may have worked on the write for long, and the retry needs time too.
+            retry.since_ms = retry.since_ms.max(parts.progress_ms.get());
         }
         todo.sort_unstable();
         let outcome = match (refusal, obstacle) {
@@ -220,6 +224,7 @@ async fn run_parts_until(
                 retry.renew();
                 if has_begun(&todo) { Ok(()) } else { waited }
             }
+            (None, None) if has_postponed && needed_credit == 0 => Ok(()),
             (None, None) if !todo.is_empty() => Err(reply_too_large()),
             (None, None) => {
                 return Ok(std::mem::replace(
@@ -228,7 +233,9 @@ async fn run_parts_until(
                 ));
             }
         };
-        outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
+        outcome.map_err(|error| {
+            doubts.error().unwrap_or_else(|| split.failure(keys.end - todo.len(), error))
+        })?;
     }
 }
 
@@ -243,23 +250,22 @@ struct Failures {
     needed_credit: u32,
 }
 
-/// Takes the failures of an attempt, and adds their keys to `todo`. A write that is `retryable` has the index of its reply, and the time
-/// at which it was sent.
+/// Takes the failures of an attempt, and adds their keys to `todo`.
 ///
 /// # Errors
 /// Fails if a write may have run, and cannot be retried.
 fn take_failures(
-    shared: &ConnectionState,
     split: &SplitRequest<'_>,
     state: &mut PartsState,
-    retryable: Option<(ReplyIndex, SendTime)>,
+    doubts: &mut WriteDoubts<'_>,
     todo: &mut Vec<usize>,
 ) -> Result<Failures, Error> {
     let mut all = Failures::default();
     for (part, failure) in std::mem::take(&mut state.failures) {
         let (owner, range) = &state.owners[part];
-        let slot = split.slot(state.keys[range.start]);
-        todo.extend(&state.keys[range.clone()]);
+        let keys = &state.keys[range.clone()];
+        let slot = split.slot(keys[0]);
+        todo.extend(keys);
         match failure {
             PartFailure::Refused(error) => _ = all.refusal.get_or_insert(error),
             PartFailure::NotRun(WaitReason::NeedsCredit(bytes)) => {
@@ -267,23 +273,12 @@ fn take_failures(
             }
             PartFailure::NotRun(wait_reason) => all.obstacle = Some((slot, wait_reason)),
             PartFailure::Unknown { reason, may_fail_over } => {
-                let spec = split.head.spec;
-                match (retryable.filter(|_| may_fail_over), owner) {
-                    _ if !spec.is_write() => {}
-                    (Some((index, sent)), SlotOwner::Remote(route)) => {
-                        let owner = route.owner.peer().clone();
-                        let reason = reason.clone();
-                        shared.note_in_doubt(
-                            index,
-                            InDoubtRequest { spec, slot, owner, sent, reason },
-                        );
-                    }
-                    _ => return Err(outcome_unknown(&shared.node.network, spec, &reason)),
-                }
+                doubts.note_lost(owner, keys, &reason, may_fail_over)?;
                 all.obstacle = Some((slot, WaitReason::Unreachable(reason)));
             }
         }
     }
+    doubts.end_attempt(todo);
     Ok(all)
 }
 
@@ -295,6 +290,10 @@ struct SplitParts {
     finished: Signal,
     /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
+    /// Whether the parts of the current attempt may be sent again if their responses are lost.
+    is_repeatable: Cell<bool>,
+    /// When an owner has last said that it still works on a part, in milliseconds since boot.
+    progress_ms: Cell<u64>,
     clients: Arc<Clients>,
     /// The bytes of the merged replies that count among the replies of all clients.
     counted_bytes: Cell<usize>,
@@ -338,20 +337,20 @@ impl Drop for Interest<'_> {
     }
 }
 
-/// Begins an attempt to run a multi-key command for the keys in `todo`, and sends each other owner its part. Returns the part that this
-/// node has to run, with its arguments.
+/// Begins an attempt to run a multi-key command for the keys in `todo`, which are sorted by their `owners`, and sends each other owner its
+/// part. Returns the part that this node has to run, with its arguments.
 ///
-/// `ids` is the encoded request id, which keeps a retry after a failover from running twice. It is empty if there will be no such retry.
+/// `ids` is the encoded request id, which keeps a retry from running twice. It is empty if a write will not be retried.
 fn send_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     parts: &Rc<SplitParts>,
-    mut todo: Vec<usize>,
+    (todo, owners): (Vec<usize>, Vec<(SlotOwner, Range<usize>)>),
     deadline: u64,
     ids: &[u8],
     reply_credit: u32,
 ) -> Option<(usize, OwnedArgs)> {
-    let owners = sort_by_owner(shared, &mut todo, |key| split.slot(key));
+    parts.is_repeatable.set(!ids.is_empty() || !split.head.spec.is_write());
     let mut state = parts.state.borrow_mut();
     debug_assert_eq!(state.unfinished, 0, "a part of the previous attempt may still be answered");
     let now_ms = clock::boot_millis();
@@ -413,6 +412,8 @@ impl SplitParts {
             state: RefCell::new(state),
             finished: Signal::default(),
             has_left: Cell::new(false),
+            is_repeatable: Cell::new(true),
+            progress_ms: Cell::new(0),
             clients,
             counted_bytes: Cell::new(0),
         }
@@ -452,6 +453,14 @@ impl SplitParts {
 impl ResponseHandler for SplitParts {
     fn has_left(&self) -> bool {
         self.has_left.get()
+    }
+
+    fn is_repeatable(&self, _: usize) -> bool {
+        self.is_repeatable.get()
+    }
+
+    fn note_progress(&self, _: usize, now_ms: u64) {
+        self.progress_ms.set(now_ms);
     }
 
     fn answered(&self, part: usize, answer: LinkResponse<'_>) -> bool {
@@ -507,7 +516,7 @@ pub(crate) async fn run_local(
     }
 }
 
-/// Forwards one command to the node that owns its slots. The command is not retried after a failover.
+/// Forwards one command to the node that owns its slots. A write is not retried if its response is lost.
 pub(crate) fn send(
     shared: &ConnectionState,
     route: Route<Rc<PeerLink>>,
@@ -518,7 +527,7 @@ pub(crate) fn send(
     let mut request = BytesMut::new();
     write_request(&mut request, args.iter());
     stats::add(&shared.node.stats.forwarded, 1);
-    exchange(&route.owner, deadline, |id, out| {
+    exchange(&route.owner, deadline, !head.spec.is_write(), |id, out| {
         let budget_ms = deadline.saturating_sub(clock::boot_millis());
         ForwardRequest { id, budget_ms, ..single_command(shared, &route, head, &request, &[]) }
             .encode(out);

@@ -20,7 +20,7 @@ fn a_link_that_died_in_silence_is_replaced_before_a_command_has_waited_for_long(
     trap.wait().swallow();
     let reply = client.read();
     reply.fails("INDETERMINATE");
-    reply.fails_with("silent");
+    reply.fails_with("does not answer");
     client.call(["GET", &key]).is("1");
 
     // A read is repeated on another link, and only takes longer.

@@ -145,13 +145,13 @@ fn an_isolated_owner_does_not_commit_a_transaction_whose_watched_key_the_new_own
 }
 
 #[test]
-fn a_transaction_with_watch_that_has_run_is_not_called_refused_when_no_failover_follows() {
+fn a_transaction_with_watch_that_has_run_gets_its_reply_when_no_failover_follows() {
     let [a, owner] = cluster::with().replicas(1).start();
     let key = &owner.key();
     let mut client = watch_and_queue(a, key);
     let trap = Trap::set(owner, a, "RES");
     client.send("EXEC");
     trap.wait().cut();
-    client.read().fails("INDETERMINATE");
+    client.read().is([1]);
     client.call(["GET", key]).is("1");
 }
