@@ -139,6 +139,16 @@ impl BatchSender {
         }
     }
 
+    /// Notes whether the receiving node `knows` this node as a member, which its answer has shown.
+    fn note_contact(&self, knows: bool) {
+        let broker = &self.node.pubsub.broker;
+        let mut state = broker.state.lock();
+        let peer = state.peers.get_mut(&self.to).filter(|peer| peer.session == self.session);
+        if peer.is_some_and(|peer| peer.note_contact(knows, clock::boot_millis())) {
+            broker.note_missed_messages(&mut state);
+        }
+    }
+
     async fn attempt(&self, batch: &MessageBatch) -> Option<Acknowledgement> {
         // Under a new identity of this node a repetition would not be recognised.
         self.from.as_ref().filter(|from| **from == self.node.topology.me())?;
@@ -147,7 +157,11 @@ impl BatchSender {
         let link = self.worker.local::<PeerLinks>().to(&self.node, &self.worker, member);
         let deadline = clock::boot_millis() + ATTEMPT_MS;
         match exchange(&link, deadline, true, |id, out| batch.encode(id, out)).response().await {
-            PeerResponse::Answer(parts) => Acknowledgement::decode(parts.first()?),
+            PeerResponse::Answer(parts) => {
+                let answer = Acknowledgement::decode(parts.first()?);
+                self.note_contact(answer.is_some());
+                answer
+            }
             PeerResponse::Reply(_)
             | PeerResponse::NotOwner
             | PeerResponse::Stalled(_)

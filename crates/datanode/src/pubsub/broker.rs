@@ -38,8 +38,8 @@ use crate::state::buffer_budget::BufferBudget;
 use crate::state::stats;
 use crate::util::notify;
 
-/// How long a node that starts waits for the subscription counts of the others.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest wait of a node that has joined for a peer which answers that it does not know the node yet.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The subscribers of one node, its replicas of the other nodes' subscription counts, and its queues for them.
 #[derive(Debug, Default)]
@@ -331,6 +331,7 @@ impl PubSubBroker {
         let staying: BTreeSet<&NodeRef> = members.iter().copied().collect();
         let state = &mut *self.state.lock();
         // The others have sent this node nothing since they have heard that it is dead.
+        let is_first = state.me.is_none();
         let has_started_over =
             state.me.replace(me.clone()).is_some_and(|before| before != *me) || has_changed_service;
         let mut has_missed = has_started_over;
@@ -351,6 +352,10 @@ impl PubSubBroker {
                 state.version += 1;
                 let mut peer =
                     PubSubPeer::new(state.sequence, owed.contains(node), Arc::clone(&self.budget));
+                // A node that joins later than this one finds this node in its first topology.
+                if is_first || has_started_over {
+                    peer.begin_introduction();
+                }
                 peer.queue_snapshot(
                     state.subscribers.counts().chain(state.tracking.counts()),
                     state.version,
@@ -397,9 +402,11 @@ impl PubSubBroker {
             peer.queue_speculative_invalidation(version, state.sequence);
         }
         let acknowledgement = peer.acknowledgement();
-        if has_new_session || peer.has_lost_before(batch) {
-            self.close_subscribers(state);
-            state.invalidate_caches();
+        if peer.note_contact(true, clock::boot_millis())
+            || has_new_session
+            || peer.has_lost_before(batch)
+        {
+            self.note_missed_messages(state);
         } else {
             let needed: Vec<_> = batch.messages.iter().filter(|it| peer.is_needed(it)).collect();
             for envelope in needed {
@@ -412,6 +419,12 @@ impl PubSubBroker {
         }
         self.progress.send_replace(());
         Some(acknowledgement)
+    }
+
+    /// Tells the subscribers and the trackers of this node that they may have missed messages.
+    pub(crate) fn note_missed_messages(&self, state: &mut PubSubState) {
+        self.close_subscribers(state);
+        state.invalidate_caches();
     }
 
     /// Closes all subscribers of this node, which is how a client of Redis learns that it has missed messages.
@@ -457,16 +470,28 @@ impl PubSubBroker {
         self.until_all(|peer| peer.is_flushed() || peer.is_stalled()).await;
     }
 
-    /// Waits until this node knows the subscription counts of all others, for [`SNAPSHOT_TIMEOUT`] at most.
+    /// Waits until this node knows the subscription counts of all others, as far as they answer, for [`INTRODUCTION_TIMEOUT`] at most.
     pub(crate) async fn snapshots_received(&self) {
-        let _ =
-            tokio::time::timeout(SNAPSHOT_TIMEOUT, self.until_all(PubSubPeer::has_snapshot)).await;
+        let received = self.until_all(|peer| {
+            peer.has_snapshot() || peer.is_stalled() && !peer.awaits_introduction()
+        });
+        let _ = tokio::time::timeout(INTRODUCTION_TIMEOUT, received).await;
+    }
+
+    /// Waits until all nodes that answer know that this node has joined. Returns false if one of them still does not after
+    /// [`INTRODUCTION_TIMEOUT`].
+    pub(crate) async fn introduced(&self) -> bool {
+        let introduced = self.until_all(|peer| !peer.awaits_introduction());
+        tokio::time::timeout(INTRODUCTION_TIMEOUT, introduced).await.is_ok()
     }
 
     /// Waits until every other node sends its messages for the present subscriptions of this one: it has acknowledged
-    /// them, or its lease has expired. Takes [`LEASE_MS`] at most.
+    /// them, or its lease has expired. Takes [`LEASE_MS`] at most, except just after this node has joined.
+    ///
+    /// If a node still does not know this one when the wait ends, its next batch or answer closes the subscribers.
     pub(crate) async fn replicated(&self) {
         let version = self.state.lock().version;
+        self.introduced().await;
         let mut progress = self.progress.subscribe();
         while let Some(deadline) = self.confirm(version, clock::boot_millis()) {
             let _ = tokio::time::timeout(notify::until(deadline), progress.changed()).await;

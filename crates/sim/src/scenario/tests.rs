@@ -13,6 +13,7 @@ mod forwarding;
 mod functions;
 mod health;
 mod join;
+mod late_member;
 mod migration_faults;
 mod mode_switch;
 mod monitor;

@@ -3,6 +3,8 @@
 //! A replica of subscription counts is trusted only under a *lease*, which comes with each acknowledgement while the
 //! replica is up to date. Without one, messages that have no known subscriber are sent too, as *speculative* ones. So
 //! SUBSCRIBE need not wait for a paused node longer than a lease lasts, and yet misses nothing when that node goes on.
+//!
+//! That holds only for a peer that knows this node as a member. After this node has joined, each peer has to show that first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,6 +65,15 @@ struct DeliveryLag {
     awaited: u64,
 }
 
+/// The state of a peer that may not have heard yet that this node has joined. Such a peer queues no message for this node.
+#[derive(Debug, Default)]
+struct Introduction {
+    /// The value of [`PubSubPeer::silent_ms`] when the peer last answered that it does not know this node.
+    declined_at_ms: u64,
+    /// Whether a subscription has been confirmed nevertheless, so that it may have missed messages.
+    has_confirmed: bool,
+}
+
 /// The pub/sub state for one other node.
 #[derive(Debug, Default)]
 pub(crate) struct PubSubPeer {
@@ -72,6 +83,8 @@ pub(crate) struct PubSubPeer {
     pub(crate) wake: Arc<Notify>,
     /// How long the batch in progress has been without an acknowledgement.
     pub(crate) silent_ms: u64,
+    /// Set from this node's join until the peer has sent or acknowledged a batch.
+    introduction: Option<Introduction>,
 
     /// Limits `wanted_bytes`. At the limit, publishers wait.
     budget: Arc<BufferBudget>,
@@ -139,6 +152,30 @@ impl PubSubPeer {
     /// Returns the state for a new member. `has_lost`: messages for it were dropped with an earlier state.
     pub(crate) fn new(session: u64, has_lost: bool, budget: Arc<BufferBudget>) -> Self {
         Self { session, has_lost, budget, ..Self::default() }
+    }
+
+    /// Notes that this node has just joined the cluster, which the peer may not know yet.
+    pub(crate) fn begin_introduction(&mut self) {
+        self.introduction = Some(Introduction::default());
+    }
+
+    /// Notes whether the peer `knows` this node, as its latest batch or answer shows. Returns true if subscribers of this node may
+    /// have missed messages of the peer.
+    pub(crate) fn note_contact(&mut self, knows: bool, now_ms: u64) -> bool {
+        let Some(introduction) = self.introduction.take() else { return false };
+        if knows {
+            // A subscription that waits gives the peer a lease's time to acknowledge it, so that PUBLISH there counts it.
+            self.stale_since_ms = self.stale_since_ms.map(|since_ms| since_ms.max(now_ms));
+        } else {
+            self.introduction =
+                Some(Introduction { declined_at_ms: self.silent_ms, has_confirmed: false });
+        }
+        introduction.has_confirmed
+    }
+
+    /// Returns whether the peer may not know this node, and has not been silent for long enough to stop waiting for it.
+    pub(crate) fn awaits_introduction(&self) -> bool {
+        self.introduction.as_ref().is_some_and(|it| self.silent_ms < it.declined_at_ms + STALLED_MS)
     }
 
     /// Queues a message if the peer may have subscribers for it. Returns the number of those that are known.
@@ -263,6 +300,9 @@ impl PubSubPeer {
             return Some(expiry_ms);
         }
         self.promised_version = self.promised_version.max(version);
+        if let Some(introduction) = &mut self.introduction {
+            introduction.has_confirmed = true;
+        }
         None
     }
 

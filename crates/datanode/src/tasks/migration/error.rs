@@ -50,6 +50,8 @@ pub(crate) enum ImportError {
     Protocol(#[from] ProtocolError),
     #[error("the source has gone silent in the middle of a batch")]
     SourceSilent,
+    #[error("a member of the cluster has not heard yet that this node has joined")]
+    NotIntroduced,
     #[error("the frame {name:?} is not understood")]
     UnexpectedFrame { name: String },
     #[error("{frame} without LEARN")]

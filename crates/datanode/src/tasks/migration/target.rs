@@ -49,6 +49,10 @@ const EXPECTED_KEYS_MAX: u64 = 1 << 20;
 
 /// Serves a connection that brings copies of slots, on a thread for migrations, until it ends.
 pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), ImportError> {
+    // A node that does not know this one has not told it of its tracking clients, which would miss the changes of the slots.
+    if !node.pubsub.broker.introduced().await {
+        return Err(ImportError::NotIntroduced);
+    }
     let socket = socket.detach()?;
     let (ended, end) = oneshot::channel();
     let learner = Arc::clone(node);
