@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_commands::Spec;
+use annulet_net::clock;
 use annulet_resp::{OwnedArgs, Version};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{Db, KeyChange, ResidentKeys};
@@ -47,6 +49,32 @@ pub(crate) struct BlockedRequest {
     pub(crate) reply_credit: u32,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
+    /// The lease of the link on which the request was forwarded. It is `None` for a client of this node.
+    pub(crate) lease: Option<PopLease>,
+}
+
+/// The time until which the blocking commands of one link may take elements (R31).
+///
+/// A link can break without notice, and the clients at its other end then get errors. So their node renews the lease with each
+/// timestamp that it sends, and holds such an error back until the lease has ended.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PopLease {
+    /// In milliseconds since boot. It only rises, and an outdated value only makes a request wait, so relaxed accesses suffice.
+    until_ms: Arc<AtomicU64>,
+}
+
+impl PopLease {
+    /// How long a lease lasts from the sending of a timestamp, in milliseconds.
+    pub(crate) const DURATION_MS: u64 = 2000;
+
+    /// Extends the lease for a timestamp that was sent at `sent_ms`, in milliseconds since this machine booted.
+    pub(crate) fn renew(&self, sent_ms: u64) {
+        self.until_ms.fetch_max(sent_ms + Self::DURATION_MS, Relaxed);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        clock::boot_millis() >= self.until_ms.load(Relaxed)
+    }
 }
 
 /// A request in the queues of its keys.
@@ -77,6 +105,11 @@ pub(crate) enum WaiterState {
 }
 
 impl BlockedRequest {
+    /// Returns whether the request must take no element now, because its client may have got an error.
+    pub(crate) fn lacks_lease(&self) -> bool {
+        self.spec.is_write() && self.lease.as_ref().is_some_and(PopLease::has_ended)
+    }
+
     /// Returns the keys for which the request waits.
     pub(crate) fn keys(&self) -> impl Iterator<Item = DbKey> {
         let args = self.args.as_args();

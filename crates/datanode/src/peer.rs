@@ -25,6 +25,7 @@
 //! - The receiver never forwards a command again. It answers that it is not the owner, and the sender routes the command again.
 //! - A waiting command does not begin after its deadline.
 //! - A command does not run if it arrives long after it was sent, or if its slot has had another owner since it was routed.
+//! - A blocking command takes no element after its client has got an error.
 //! - The sender gets exactly one final outcome for each request: a reply, "did not run", or "may have run".
 
 mod forwarded;
@@ -39,6 +40,7 @@ pub(crate) use self::link::client::{PeerLink, PeerLinks};
 pub(crate) use self::link::connect::open;
 pub(crate) use self::link::error::ConnectError;
 pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange, long_poll};
+pub(crate) use self::link::expiry::POP_LEASE_END_MS;
 pub(crate) use self::link::handler::{LinkResponse, ResponseHandler};
 pub(crate) use self::link::reachability::retry as retry_unreachable;
 pub(crate) use self::link::{reachability, wire};

@@ -167,7 +167,7 @@ impl Replication {
         self.is_sync.load(SeqCst) && !self.streams.load().is_empty()
     }
 
-    /// Returns whether forwarded requests are retried after a failover. This requires replication to be enabled and in sync mode.
+    /// Returns whether forwarded requests are retried if their answers are lost. This requires replication to be enabled and in sync mode.
     #[inline]
     pub(crate) fn allows_retries(&self) -> bool {
         self.is_enabled() && self.is_sync.load(Relaxed)

@@ -105,6 +105,9 @@ async fn wait_for_element(
     let is_retry = request.dedup.is_some_and(|dedup| dedup.lost.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let waiter = loop {
+        if request.lacks_lease() {
+            return WaitOutcome::NotRun;
+        }
         let refuses_writes = (has_disk_fault(node)
             || node.durability.replication.lacks_replicas(slot))
             && node.slots.holds(slot);
@@ -259,7 +262,8 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<
         routed_by: request.routed_by,
         reply_credit: request.reply_credit,
     };
-    let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
+    let deadline =
+        || if request.cancellation.is_cancelled() || request.lacks_lease() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         // An offloaded command has waited for its hold already.
         Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::already_released(done)),

@@ -190,9 +190,11 @@ pub(super) fn call_of(request: &BlockedRequest) -> Call<'_> {
     }
 }
 
-/// Returns whether the node of the client may no longer wait for the answer to a request, because it has sent a retry.
+/// Returns whether the node of the client may no longer wait for the answer to a request, because it has sent a retry or has
+/// not renewed its lease.
 pub(super) fn is_given_up(node: &Node, request: &BlockedRequest) -> bool {
-    request.dedup.as_ref().is_some_and(|it| node.durability.dedup.is_fenced(it))
+    request.lacks_lease()
+        || request.dedup.as_ref().is_some_and(|it| node.durability.dedup.is_fenced(it))
 }
 
 /// Returns whether the node of the client has left the cluster, was declared dead, or is out of service.

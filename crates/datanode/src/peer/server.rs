@@ -28,7 +28,7 @@ use super::link::wire::dedup::decode_id;
 use super::link::wire::forward::{Decoded, ForwardRequest, is_binary};
 use super::link::wire::{CallFrame, LIMITS, parse_request};
 use super::requests::probe::answer_probe;
-use crate::blocked_clients::BlockedRequest;
+use crate::blocked_clients::{BlockedRequest, PopLease};
 use crate::exec::blocking::{self, CHECK_INTERVAL, TURN_MS};
 use crate::exec::call::slots_of;
 use crate::node::Node;
@@ -173,9 +173,8 @@ fn take_requests(
             Progress::Request { length, .. } => length,
         };
         let args = parser.args(input);
+        // This frame may be the one that ends a silence, so it is noted before its age is checked.
         link_clock.note_frame(now_ms);
-        // Checked after `note_frame`, because this frame may be the one that ends a silence.
-        let has_expired = link_clock.has_expired();
         let taken = match args.name() {
             b"TIME" => args.get(1).and_then(number).map(|sent_ms| {
                 link_clock.take_time(sent_ms, now_ms, &mut deferred.ready.borrow_mut());
@@ -187,10 +186,10 @@ fn take_requests(
                 fragments.take(args).map(drop)
             }
             b"PART" => fragments.take(args).and_then(|whole| match whole {
-                Some(whole) => take_whole(node, &whole, has_expired, now_ms, deferred),
+                Some(whole) => take_whole(node, &whole, link_clock, now_ms, deferred),
                 None => Some(()),
             }),
-            _ => take_request(node, args, has_expired, deferred),
+            _ => take_request(node, args, link_clock, deferred),
         };
         taken.ok_or(LinkError::UnexpectedFrame)?;
         input.advance(length);
@@ -220,36 +219,42 @@ fn take_forwarded(
 fn take_whole(
     node: &Arc<Node>,
     whole: &[u8],
-    has_expired: bool,
+    link_clock: &ReceiverClock,
     now_ms: u64,
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
     if is_binary(whole) {
         // The buffer may have only one frame, so the link counts as full after it.
-        let length = take_forwarded(node, whole, has_expired, now_ms, deferred, || true)?;
+        let length =
+            take_forwarded(node, whole, link_clock.has_expired(), now_ms, deferred, || true)?;
         return (length == whole.len()).then_some(());
     }
     let mut parser = RequestParser::new(LIMITS);
     match parser.parse(whole) {
         Ok(Progress::Request { length, .. }) if length == whole.len() => {
-            take_request(node, parser.args(whole), has_expired, deferred)
+            take_request(node, parser.args(whole), link_clock, deferred)
         }
         Ok(_) | Err(_) => None,
     }
 }
 
-/// Runs a RESP request from another node. If the network [has delayed the request](super::link::expiry) for too long (`has_expired`),
+/// Runs a RESP request from another node. If the network [has delayed the request](super::link::expiry) for too long,
 /// declines it instead, unless it is harmless when late. Returns `None` if the request is malformed.
 fn take_request(
     node: &Arc<Node>,
     args: Args<'_>,
-    has_expired: bool,
+    link_clock: &ReceiverClock,
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
+    let has_expired = link_clock.has_expired();
     match args.name() {
         b"CALL" => calls::serve(node, CallFrame::decode(args)?, has_expired, deferred)?,
         b"BLOCK" | b"MESSAGES" if has_expired => deferred.decline_expired(number(args.get(1)?)?, 1),
-        b"BLOCK" => block(node, args, deferred)?,
+        // Checked now, because the timestamps behind the request may have been sent after its `DROP`.
+        b"BLOCK" if link_clock.lease.has_ended() => {
+            deferred.decline_expired(number(args.get(1)?)?, 1)
+        }
+        b"BLOCK" => block(node, args, link_clock.lease.clone(), deferred)?,
         b"MESSAGES" => messages(node, args, deferred)?,
         b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
         _ => return None,
@@ -259,7 +264,12 @@ fn take_request(
 
 /// Starts a blocking command such as BLPOP that another node has forwarded. The command waits on this node until one of its keys has
 /// an element. Returns `None` if the request is malformed.
-fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
+fn block(
+    node: &Arc<Node>,
+    args: Args<'_>,
+    lease: PopLease,
+    deferred: &Rc<DeferredReplies>,
+) -> Option<()> {
     let BlockRequest {
         id,
         db,
@@ -299,6 +309,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             routed_by: topology,
             reply_credit,
             cancellation,
+            lease: Some(lease),
         };
         let wait = async {
             let mut wait = pin!(blocking::wait(&node, slot, blocked, budget_ms));

@@ -81,7 +81,7 @@ impl ParsedCommands {
     }
 
     /// Parses the commands of one frame, up to the first malformed one, and returns their positions. `has_ids` says whether the commands
-    /// may be retried after a failover.
+    /// may be retried.
     pub(super) fn read(
         &mut self,
         node: &Node,

@@ -12,16 +12,26 @@
 //!
 //! The age of a request is measured only up to the end of the link's last silence. A link that is merely congested therefore
 //! expires nothing. Its sender is still waiting, and a repeated request would be just as late.
+//!
+//! Each `TIME` frame also renews the link's [`PopLease`], so the sender repeats the frame while it has unanswered requests.
 
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_resp::write_request;
 
+use super::connect::OPEN_TIMEOUT;
 use super::fragments::FrameWriter;
 use super::wire::{DIGITS_MAX, decimal};
+use crate::blocked_clients::PopLease;
 
 /// A node sends at most one timestamp (a `TIME` message) per connection in this many milliseconds. The receiving node uses the
 /// timestamps to detect delayed requests.
 const TIMESTAMP_INTERVAL_MS: u64 = 100;
+/// While a link has unanswered requests and no new ones, the next timestamp follows this many milliseconds after it was due.
+const RENEWAL_DELAY_MS: u64 = 300;
+/// The [`PopLease`] that a timestamp renews has ended this many milliseconds after the timestamp was queued. The sender's estimate of
+/// the link time is ahead by at most the time that it took to open the link. The rest allows for clocks of different speeds.
+pub(crate) const POP_LEASE_END_MS: u64 =
+    PopLease::DURATION_MS + OPEN_TIMEOUT.as_millis() as u64 + 100;
 /// Requests between nodes are timestamped with the sending node's estimate of the connection's age. The receiving node sends a
 /// correction if the estimate is off by more than this many milliseconds.
 const ERROR_MS_MAX: u64 = 250;
@@ -56,6 +66,13 @@ impl SenderClock {
             write_time(self.link_ms.saturating_add(now_ms.saturating_sub(self.boot_ms)), output);
         }
     }
+
+    /// Queues a timestamp if the link's [`PopLease`] needs one.
+    pub(crate) fn renew_lease(&mut self, now_ms: u64, output: &mut FrameWriter) {
+        if now_ms >= self.due_ms + RENEWAL_DELAY_MS {
+            self.stamp(now_ms, output);
+        }
+    }
 }
 
 /// Decides whether the network has delayed a request from another node for so long that it must not run. Both nodes measure time from
@@ -73,6 +90,7 @@ pub(crate) struct ReceiverClock {
     resumed_ms: u64,
     /// A request that is older than this many milliseconds does not run.
     age_ms_max: u64,
+    pub(crate) lease: PopLease,
 }
 
 impl ReceiverClock {
@@ -85,6 +103,7 @@ impl ReceiverClock {
             heard_ms: 0,
             resumed_ms: 0,
             age_ms_max: peer_timeout_ms / 2,
+            lease: PopLease::default(),
         }
     }
 
@@ -93,6 +112,8 @@ impl ReceiverClock {
     pub(crate) fn take_time(&mut self, sent_ms: u64, now_ms: u64, output: &mut FrameWriter) {
         self.sent_ms = Some(sent_ms);
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
+        // The lease counts from the sending, because a timestamp may arrive long after its sender has given the link up.
+        self.lease.renew(self.accepted_ms + sent_ms.min(link_ms));
         if link_ms.abs_diff(sent_ms) > ERROR_MS_MAX {
             write_time(link_ms, output);
         }

@@ -3,6 +3,7 @@
 //! The command waits at the owner of its slot, which may be this node. It waits in turns of limited length, and the owner is
 //! looked up again for each turn. The command therefore follows its slot through a migration or a failover.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -19,7 +20,7 @@ use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
 use crate::exec::call::{RequestHead, outcome_unknown, slots_of};
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
-use crate::peer::{PeerResponse, long_poll};
+use crate::peer::{POP_LEASE_END_MS, PeerResponse, long_poll};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::features::{BlockedCall, RemoteWait};
@@ -30,7 +31,7 @@ use crate::session::routing::backpressure::wait_for_credit;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
 use crate::state::stats::CauseKind;
-use crate::util::notify::Cancellation;
+use crate::util::notify::{self, Cancellation};
 
 /// A blocking command such as BLPOP may name at most this many keys. Each key takes memory on the node that owns it. The client may be
 /// connected to another node, so the owner cannot disconnect it to free that memory.
@@ -56,7 +57,12 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let call_bytes = call.args.memory_bytes();
     shared.blocking.call.set(Some(Box::new(call)));
     barrier::spawn(shared, request, async move |shared, command, out| {
-        let ended = run(shared, command, out).await;
+        let lease_end_ms = Cell::new(0);
+        let ended = run(shared, command, &lease_end_ms, out).await;
+        if ended.is_err() && lease_end_ms.get() > 0 {
+            // A poll whose response was lost may still wait at its owner, and must not take an element after the error (R31).
+            tokio::time::sleep(notify::until(lease_end_ms.get())).await;
+        }
         shared.blocking.is_blocked.set(false);
         shared.blocking.call.take();
         let spec = command.head.spec;
@@ -72,9 +78,12 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
 
 /// Runs a blocking command until it has a reply, times out or is cancelled. The command is tried at least once, however short
 /// its timeout is.
+///
+/// If the response to a poll is lost, `lease_end_ms` is set to the time since boot from which that poll can take no element.
 async fn run(
     shared: &ConnectionState,
     command: &BarrierCommand,
+    lease_end_ms: &Cell<u64>,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
     let RequestHead { spec, mut db, .. } = command.head;
@@ -130,7 +139,8 @@ async fn run(
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
         let turn = LongPoll { db, slot, since, has_waited: has_run, budget_ms };
         let cancellation = &blocking.cancellation;
-        let outcome = ask(shared, command, turn, args.clone(), cancellation, &mut retry).await;
+        let outcome =
+            ask(shared, command, turn, args.clone(), cancellation, &mut retry, lease_end_ms).await;
         match exclude_blocked_time(shared, outcome, slot, now)? {
             WaitOutcome::Reply(done) => {
                 (*command.report.borrow_mut(), *out) = (done.report, done.reply);
@@ -285,6 +295,7 @@ async fn ask(
     args: OwnedArgs,
     cancellation: &Cancellation,
     retry: &mut Retry<'_>,
+    lease_end_ms: &Cell<u64>,
 ) -> Result<WaitOutcome, Error> {
     let head = RequestHead { db, ..command.head };
     let reply_credit = shared.blocked_credit(command.reply_index);
@@ -305,6 +316,7 @@ async fn ask(
             tracker_id: shared.tracker_id.get(),
             dedup: shared.local_retry(command.reply_index),
             cancellation,
+            lease: None,
         };
         return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
     }
@@ -346,6 +358,8 @@ async fn ask(
             Ok(result.unwrap_or(WaitOutcome::NotRun))
         }
         PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
+            // The link is closed, or has queued a `DROP` for the poll, which its later timestamps cannot overtake.
+            lease_end_ms.set(clock::boot_millis() + POP_LEASE_END_MS);
             let Some(sent) = sent else {
                 return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
             };

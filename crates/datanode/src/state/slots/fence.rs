@@ -3,7 +3,7 @@
 //! Closing a connection does not take back its bytes: the kernel may deliver a request half a minute later. By then its sender may have
 //! retried it at another owner, and this node may have got the slot back.
 //!
-//! A sender retries only after a topology has taken the slot from this node. So this node's present ownership began in a later topology
+//! A sender retries elsewhere only after a topology has taken the slot from this node. So this node's present ownership began in a later topology
 //! version than the one by which the first attempt was routed. That comparison needs no clock and no incarnation.
 
 use std::sync::atomic::AtomicU64;

@@ -299,6 +299,7 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
         origin: None,
         dedup: None,
         cancellation,
+        lease: None,
     };
     assert_eq!(blocking::wait(&replica.node, slot(), request, 1).await, WaitOutcome::NotRun);
 }

@@ -167,7 +167,7 @@ fn without_replicas_a_write_waits_for_the_answer_of_a_paused_owner() {
     let other = second_key(owner, key);
     let [mut single, mut split, mut blocked] = [(); 3].map(|()| entry.connect());
     blocked.send(format!("BLPOP {{{key}}}:jobs 0"));
-    owner.wait_for_info("blocked_clients", 1);
+    owner.wait_for_info("total_blocking_keys", 1);
     owner.pause();
     single.send(["INCR", key]);
     split.send(format!("MSET {other} 1 {} 1", entry.key()));
@@ -177,4 +177,32 @@ fn without_replicas_a_write_waits_for_the_answer_of_a_paused_owner() {
     split.read().ok();
     owner.call(format!("RPUSH {{{key}}}:jobs job")).is(1);
     blocked.read().item(1).is("job");
+}
+
+/// Breaks the link on which a BLPOP waits, without notice to the owner. Checks that the command takes no element after its error.
+#[track_caller]
+fn assert_no_pop_after_the_error(entry: Node, owner: Node, break_link: impl FnOnce()) {
+    let key = &owner.key();
+    let mut client = entry.connect();
+    client.send(["BLPOP", key, "0"]);
+    owner.wait_for_info("total_blocking_keys", 1);
+    break_link();
+    client.read().fails("INDETERMINATE");
+    owner.connect().pipeline([format!("RPUSH {key} job"), format!("LLEN {key}")])[1].is(1);
+    // The timestamps that were under way arrive now, and must not renew the lease.
+    cluster::heal();
+    run_for(Duration::from_secs(30));
+    entry.call(["LPOP", key]).is("job");
+}
+
+#[test]
+fn a_blocking_command_takes_no_element_after_its_error() {
+    let [entry, owner] = cluster::start();
+    assert_no_pop_after_the_error(entry, owner, || entry.partition_from(owner));
+}
+
+#[test]
+fn a_blocking_command_takes_no_element_after_its_retries_have_failed() {
+    let [entry, owner] = cluster::with().replicas(1).start();
+    assert_no_pop_after_the_error(entry, owner, || entry.partition_from(owner));
 }

@@ -3,7 +3,7 @@
 use annulet_net::clock;
 use annulet_resp::write_request;
 
-use super::{InFlightRequest, PeerLink, SWEEP_INTERVAL};
+use super::{InFlightRequest, LinkState, PeerLink, SWEEP_INTERVAL};
 use crate::node::Node;
 use crate::peer::link::error::LinkError;
 use crate::peer::link::handler::LinkResponse;
@@ -90,6 +90,10 @@ impl PeerLink {
             self.retiring.set(true);
             let reason = format!("the connection to {} broke: {error}", self.to.id);
             return self.fail(&reason, |it| !it.handler.is_repeatable(it.token));
+        }
+        if !state.pending.is_empty() {
+            let LinkState { clock, output, .. } = &mut *state;
+            clock.renew_lease(now_ms, output);
         }
         if state.probed {
             // The network may be at fault, or a worker may be busy.

@@ -30,7 +30,7 @@ pub(crate) struct BlockRequest<'a> {
     /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
     pub(crate) reply_credit: u32,
     pub(crate) request: &'a [u8],
-    /// The encoded [id](super::dedup) of the command. After a failover, the new owner uses it to recognize the retry of a command that
+    /// The encoded [id](super::dedup) of the command. The owner uses it to recognize the retry of a command that
     /// has already run. Empty if the command will not be retried.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.

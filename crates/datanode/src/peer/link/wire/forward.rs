@@ -70,7 +70,7 @@ pub(crate) struct ForwardRequest<'a> {
     pub(crate) count: u32,
     /// The commands in RESP, one after the other.
     pub(crate) requests: &'a [u8],
-    /// The encoded [ids](dedup) of the commands. After a failover, the new owner uses them to recognize retries of commands that have
+    /// The encoded [ids](dedup) of the commands. The owner uses them to recognize retries of commands that have
     /// already run. Empty if the commands will not be retried.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
