@@ -68,7 +68,12 @@ async fn a_request_for_an_earlier_ownership_does_not_run_although_the_incarnatio
 
     link.send(&incr("1")).await;
     link.receives(&answer(1, &[NOT_OWNER], b"")).await;
+    // A blocking command needs a lease. A timestamp that is far ahead grants it from now on, and is corrected.
     link.send(&blpop("1")).await;
+    link.receives(&answer(1, &[TRY_AGAIN], b"")).await;
+    link.send(&[request(&["TIME", "99999999"]), blpop("1")].concat()).await;
+    link.receives(b"*2\r\n$4\r\nTIME\r\n").await;
+    let _length_and_link_time = (link.line().await, link.line().await);
     link.receives(&request(&["ANSWER", "1", "last", "-"])).await;
     link.send(&flushall(1)).await;
     // The response has no slots, the count 0 and no items.

@@ -99,6 +99,10 @@ impl Member {
             replication: ClusterPolicy { replicas: decision.replicas.len(), ..Default::default() },
         };
         drop(assignment::configure(&self.node, &config).expect("a configuration"));
+        // These members exchange no batches of messages, which would show that they know each other.
+        for peer in self.node.pubsub.broker.state.lock().peers.values_mut() {
+            peer.note_contact(true, 0);
+        }
     }
 
     pub(crate) fn put(&self, key: &str, value: &[u8]) {

@@ -22,14 +22,16 @@ struct TestNode {
     channels: Arc<PubSubBroker>,
 }
 
-/// Returns a publisher and a receiver that have not exchanged a batch yet.
+/// Returns a publisher and a receiver that know each other as members, and lack each other's subscription counts.
 fn unsynced_nodes() -> [TestNode; 2] {
     let names =
         ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(1) });
     names.clone().map(|me| {
         let channels = Arc::<PubSubBroker>::default();
         channels.set_members(&me, &names.each_ref(), false);
-        TestNode { me, channels }
+        let node = TestNode { me, channels };
+        node.peer(|peer, _| peer.note_contact(true, 0));
+        node
     })
 }
 
