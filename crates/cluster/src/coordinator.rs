@@ -174,8 +174,9 @@ impl Coordinator {
                 self.registrar().register(now_ms, link, registration)
             }
             Event::Message { link, message } => self.receive(now_ms, link, message),
-            Event::LinkLost { link } => {
-                failure_detector::lose_link(cluster, detector, now_ms, link)
+            Event::LinkLost { link } | Event::LinkReset { link } => {
+                let is_orderly = matches!(event, Event::LinkLost { .. });
+                failure_detector::lose_link(cluster, detector, now_ms, link, is_orderly)
             }
             Event::ProbeAnswered { probe, outcome } => self.probe_answered(now_ms, probe, outcome),
             Event::NameNodesLocated(namenodes) => self.namenodes = namenodes,

@@ -29,6 +29,10 @@ const CLOSED_STREAMS_MAX: usize = 1024;
 /// The number of a replication stream. An owner numbers its streams from 1, and never uses a number twice.
 pub type StreamId = u64;
 
+/// The stream of a node's [protection reports](crate::protection). Its offsets are the numbers of the reports, and the NameNode or a
+/// majority of the members acknowledges them.
+pub const PROTECTION_STREAM: StreamId = StreamId::MAX;
+
 /// Whether a reply may be sent now, has to wait, or must be replaced by an error.
 pub type Verdict = Poll<Result<(), NotAcknowledged>>;
 
@@ -41,6 +45,8 @@ pub enum NotAcknowledged {
     ReplicaUnresponsive,
     /// The log cannot be written. The ticket may still pass if the disk recovers.
     DiskFailed,
+    /// This node could not report that the slot is protected. The ticket may still pass if the node gets in touch again.
+    Unprotected,
 }
 
 /// What the replicas and the log have to acknowledge before a reply may be sent. The default ticket waits for nothing.
@@ -164,7 +170,7 @@ impl Ticket {
 
     /// Returns whether the ticket waits for any replica.
     pub fn waits_for_replicas(&self) -> bool {
-        !self.streams.is_empty()
+        self.streams.iter().any(|it| it.stream != PROTECTION_STREAM)
     }
 
     /// Returns the position that the log has to reach, or 0.
@@ -342,7 +348,10 @@ impl GateProgress {
                 Some(_) if mutant::is(Mutant::M22) => {}
                 Some(removal) => log_position = log_position.max(removal),
                 None if state.is_unresponsive && !mutant::is(Mutant::M25) => {
-                    replicas = Poll::Ready(Err(NotAcknowledged::ReplicaUnresponsive));
+                    replicas = Poll::Ready(Err(match record.stream {
+                        PROTECTION_STREAM => NotAcknowledged::Unprotected,
+                        _ => NotAcknowledged::ReplicaUnresponsive,
+                    }));
                 }
                 None if replicas == Poll::Ready(Ok(())) => replicas = Poll::Pending,
                 None => {}

@@ -133,7 +133,9 @@ pub mod migration;
 #[cfg(test)]
 mod model;
 pub mod mutant;
+pub mod node_lease;
 pub mod policy;
+pub mod protection;
 pub mod read_lease;
 #[cfg(test)]
 mod recorded_formats;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::ClusterPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
+pub(crate) use address::is_loopback;
 pub use compression_stats::CompressionStats;
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
@@ -410,7 +411,7 @@ pub enum ToNode {
     Config(Config),
     /// `MOVE`: export these slots to the target, then request the commit.
     Migrate(MigrationOrder),
-    /// `GRANT`: answer to a heartbeat.
+    /// `GRANT`: answer to a heartbeat, which renews the node's [lease](crate::node_lease).
     Grant {
         /// The number of the heartbeat; 0 in a keepalive of a NameNode that waits for its disk.
         sequence: u64,
@@ -423,6 +424,8 @@ pub enum ToNode {
         unavailable: Vec<NodeId>,
         /// The unsharded database that the node's `-OOM` errors advise to shard, because other nodes have room for it.
         database_to_shard: Option<u8>,
+        /// The silent members whose [leases](crate::node_lease) the node must not renew, because they are about to lose slots.
+        fenced: Vec<NodeRef>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.
     Leaving {
@@ -469,6 +472,7 @@ impl fmt::Display for MalformedMessage {
 
 impl std::error::Error for MalformedMessage {}
 
+mod address;
 mod compression_stats;
 mod disk_report;
 mod health_report;

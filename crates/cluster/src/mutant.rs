@@ -82,6 +82,12 @@ pub enum Mutant {
     M42,
     /// A member accepts changes for the copy of an earlier attempt to switch a database. In the model only.
     M43,
+    /// The NameNode gives up the protected slots of a silent member too.
+    M44,
+    /// A node serves its slots without a node lease.
+    M45,
+    /// A write does not wait until its slot is known to be protected. In a scenario only.
+    M46,
     /// An owner does not fence off the earlier attempts of a request that is retried. In a scenario only.
     M90,
     /// An owner does not store the replies to forwarded writes, so only its replicas recognize a retry.
@@ -92,7 +98,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -114,6 +120,8 @@ impl Mutant {
         Self::M39,
         Self::M40,
         Self::M41,
+        Self::M44,
+        Self::M45,
         Self::M91,
         Self::M92,
     ];

@@ -41,8 +41,8 @@ function deadNodes({ status: { losses }, nodes }) {
 
 const isLoss = (death) => death.slots > 0 || death.stale_slots > 0;
 
-function describeDeath({ seconds_ago, slots, stale_slots, keys, had_async_replicas }) {
-  const died = `died ${ago(seconds_ago)}`;
+function describeDeath({ seconds_ago, slots, stale_slots, keys, had_async_replicas, is_awaited }) {
+  const died = `${is_awaited ? "gave up its cache" : "died"} ${ago(seconds_ago)}`;
   const older = stale_slots ? `; ${plural(stale_slots, "slot")} went back to an older copy` : "";
   if (slots) return `${died}; lost: ${keys == null ? "all keys" : `about ${plural(keys, "key")}`} in ${plural(slots, "slot")}${older}`;
   if (older) return died + older;

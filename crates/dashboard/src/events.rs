@@ -31,7 +31,12 @@ pub(crate) struct ClusterEvent {
 pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) -> Vec<ClusterEvent> {
     let of_same_leader = before.filter(|it| it.status.generation == now.status.generation);
     let deaths = now.dead_nodes.saturating_sub(of_same_leader.map_or(0, |it| it.dead_nodes));
-    let losses = now.status.losses.iter().take(deaths as usize);
+    // A silent node can also lose slots and stay a member.
+    let latest = |it: &Overview| {
+        it.status.losses.first().filter(|it| it.is_awaited).map(|it| (it.node.clone(), it.slots))
+    };
+    let is_partial = latest(now).is_some() && latest(now) != of_same_leader.and_then(latest);
+    let losses = now.status.losses.iter().take(deaths as usize + usize::from(is_partial));
     let mut events: Vec<_> = losses.clone().rev().map(|it| death(it, now_ms)).collect();
     let Some(before) = before else { return events };
     let mut add = |kind, text| events.push(ClusterEvent { at_ms: now_ms, kind, text });
@@ -79,6 +84,9 @@ fn death(loss: &NodeLoss, now_ms: u64) -> ClusterEvent {
     let kind = if loss.is_failover() { EventKind::Failover } else { EventKind::Loss };
     let mut text = match (loss.slots, loss.keys) {
         _ if loss.is_failover() => format!("{} died; no slot was lost", loss.node),
+        (slots, _) if loss.is_awaited => {
+            format!("{} is silent; {slots} of its slots start again empty", loss.node)
+        }
         (0, _) => format!("{} died", loss.node),
         (slots, Some(keys)) => {
             format!("{} died with about {keys} keys in {slots} slots", loss.node)

@@ -67,6 +67,7 @@ pub(crate) mod gate;
 pub(crate) mod log_queue;
 pub(crate) mod persistence;
 pub(crate) mod positions;
+pub(crate) mod protection;
 pub(crate) mod replica;
 pub(crate) mod replication;
 pub(crate) mod resync_backlog;
@@ -89,6 +90,7 @@ use self::dedup::DedupTable;
 use self::gate::{GateRegistration, ReplyGate};
 use self::log_queue::LogQueue;
 use self::persistence::Persistence;
+use self::protection::Protection;
 use self::replica::ReplicaState;
 use self::replication::Replication;
 use self::resync_backlog::ResyncBacklogs;
@@ -111,6 +113,8 @@ pub(crate) struct Durability {
     pub(crate) replica: ReplicaState,
     /// The ids and replies of recent forwarded writes, so that a retry does not run a write twice.
     pub(crate) dedup: DedupTable,
+    /// The slots that the NameNode must not give up if this node falls silent.
+    pub(crate) protection: Protection,
     /// The data directory, if there is one.
     pub(crate) persistence: Option<Persistence>,
     /// The queue of records for the log file, or `None` if this node has no data directory.
@@ -167,6 +171,7 @@ impl Durability {
         Self {
             resync_backlogs: ResyncBacklogs::new(Arc::clone(&budget)),
             replication: Replication::new(Arc::clone(&gate), log.clone(), budget),
+            protection: Protection::new(Arc::clone(&gate)),
             gate,
             replica: ReplicaState::default(),
             dedup: DedupTable::default(),

@@ -164,10 +164,14 @@ impl Gated<Completion> {
 /// Returns the error that replaces a reply if a replica or the disk has failed to acknowledge the data behind that reply. The error is
 /// `-INDETERMINATE` for a write, and `-TRYAGAIN` for a read.
 pub(crate) fn failure_error(network: &Network, failure: NotAcknowledged, is_write: bool) -> Error {
-    use NotAcknowledged::{DiskFailed, ReplicaUnresponsive, Revoked};
+    use NotAcknowledged::{DiskFailed, ReplicaUnresponsive, Revoked, Unprotected};
     let reason = match (failure, is_write) {
-        (Revoked | ReplicaUnresponsive, true) => "The command may or may not have run: a replica of its slot has not acknowledged it",
-        (Revoked | ReplicaUnresponsive, false) => "The read could not be confirmed by the replicas of its slot",
+        (Revoked, true) => "The command may or may not have run: its slot has lost its owner or a replica",
+        (Revoked, false) => "The read could not be confirmed, because its slot has lost its owner or a replica",
+        (Unprotected, true) => "The command has run, and may be lost: its node is cut off from the cluster",
+        (Unprotected, false) => "The read depends on a write of a node that is cut off from the cluster",
+        (ReplicaUnresponsive, true) => "The command may or may not have run: a replica of its slot has not acknowledged it",
+        (ReplicaUnresponsive, false) => "The read could not be confirmed by the replicas of its slot",
         (DiskFailed, true) => "The command has run, and may be lost in a restart: the disk of its node is full or has failed",
         (DiskFailed, false) => "The read depends on a write that has not reached the disk",
     }

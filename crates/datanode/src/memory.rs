@@ -21,6 +21,7 @@ mod expiry;
 mod headroom;
 pub(crate) mod largest_keys;
 mod mode_switch;
+mod protection;
 pub(crate) mod replicas;
 mod resident;
 pub(crate) mod spill;

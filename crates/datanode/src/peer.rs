@@ -43,6 +43,6 @@ pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange, l
 pub(crate) use self::link::expiry::POP_LEASE_END_MS;
 pub(crate) use self::link::handler::{LinkResponse, ResponseHandler};
 pub(crate) use self::link::reachability::retry as retry_unreachable;
-pub(crate) use self::link::{reachability, wire};
+pub(crate) use self::link::{connect, reachability, wire};
 pub(crate) use self::requests::probe::has_staying_peer;
 pub(crate) use self::requests::{activity, probe, scripts};

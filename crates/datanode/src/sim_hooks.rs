@@ -10,6 +10,7 @@ use std::time::Duration;
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
 use annulet_cluster::mutant::{self, Mutant};
+use annulet_cluster::protection::ProtectedSlots;
 use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
 use annulet_net::sim;
@@ -247,7 +248,18 @@ impl NodeInspector {
         self.0.upgrade().map(|node| node.topology.me())
     }
 
-    /// Returns whether the node refuses clients because the NameNode has told it to.
+    /// Returns whether a slot has keys that the eviction policy keeps, and the node may have acknowledged their writes.
+    pub fn has_kept_keys(&self, slot: Slot) -> bool {
+        self.0.upgrade().is_some_and(|node| {
+            let mut guard = node.slots.keyspace().lock(slot);
+            !guard.is_checked_out()
+                && guard.companion().serves()
+                && node.memory.protection_for(&guard.entries()) != ProtectedSlots::NONE
+                && !node.durability.protection.is_unconfirmed()
+        })
+    }
+
+    /// Returns whether the node refuses clients because the NameNode has told it to, or because it is cut off.
     pub fn is_suspended(&self) -> bool {
         self.0.upgrade().is_some_and(|node| node.lifecycle.suspension.is_active())
     }

@@ -16,6 +16,7 @@ pub(crate) mod migration;
 pub(crate) mod mode_switch;
 pub(crate) mod near_cache;
 pub(crate) mod network;
+pub(crate) mod node_lease;
 pub(crate) mod scripts;
 pub(crate) mod sentinel_switches;
 pub(crate) mod settings;

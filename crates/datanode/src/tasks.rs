@@ -3,6 +3,7 @@
 //! | task | thread | work |
 //! |---|---|---|
 //! | [`control`] | control | heartbeats and commits to the NameNode; applies its configurations on a job thread |
+//! | [`node_lease`] | control | renews the lease with other members while no NameNode answers; turns clients away without a lease |
 //! | [`credentials`] | control | loads an edited `aclfile` or `requirepass` for the whole cluster |
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
@@ -24,6 +25,7 @@ pub(crate) mod housekeeping;
 pub(crate) mod migration;
 pub(crate) mod mode_switch;
 pub(crate) mod near_cache;
+pub(crate) mod node_lease;
 pub(crate) mod persistence;
 pub(crate) mod replication;
 pub(crate) mod watchdog;

@@ -14,7 +14,7 @@ use annulet_net::secret::{Secret, SecretError, default_file};
 use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
-use annulet_ring::{ParseDatabasesError, ShardedDatabases};
+use annulet_ring::{ParseDatabasesError, ShardedDatabases, parse_name};
 
 use crate::StoreService;
 use crate::kubernetes::ServiceAccountError;
@@ -44,7 +44,7 @@ annulet_net::settings! {
         /// same etcd, their old revisions are deleted too.
         etcd_compact: bool = true, boolean;
         /// The user name for etcd.
-        etcd_user: Option<String> = None, string;
+        etcd_user: Option<String> = None, parse_name;
         /// The file with the password for etcd.
         etcd_password_file: Option<PathBuf> = None, path;
         /// The PEM file with the CAs of etcd's certificates. Setting it turns TLS on for the connections to etcd.
@@ -62,10 +62,10 @@ annulet_net::settings! {
         /// 0.0.0.0, the default uses the machine's host name.
         announce: Option<String> = None, single_address;
         /// The availability zone or rack of the NameNode. Use the same names as for the DataNodes.
-        zone: Option<String> = None, string;
+        zone: Option<String> = None, parse_name;
         /// The name of the machine that runs this NameNode. Give the DataNodes on that machine the same `host`, so that `annulet status`
         /// knows which processes would fail together. The default is the host part of the NameNode's address.
-        host: Option<String> = None, string;
+        host: Option<String> = None, parse_name;
         /// After its first DataNode has joined, a new cluster waits this number of milliseconds for more nodes before it starts serving.
         bootstrap_ms: u64 = Options::default().bootstrap_ms, duration(0);
         /// A new cluster starts serving as soon as this number of DataNodes has joined, even if the waiting time `bootstrap-ms` is not
@@ -100,7 +100,7 @@ annulet_net::settings! {
         tls_ca_cert_file: Option<PathBuf> = None, path;
         /// The host name that this process expects in the certificate of every node that it connects to. By default, it expects the
         /// address of the node.
-        tls_server_name: Option<String> = None, string;
+        tls_server_name: Option<String> = None, parse_name;
         /// Whether clients and nodes must present a TLS certificate when they connect: "no", "optional" or "yes".
         tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
         /// Accepts connections without TLS too. Use it only while you switch a running cluster to TLS.

@@ -1,11 +1,12 @@
 //! A control link: the connection of one DataNode after it has registered.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::time::Duration;
 
 use annulet_cluster::coordinator::{Event, LinkId};
 use annulet_cluster::message::{Registration, ToNameNode, ToNode};
-use annulet_net::{FrameReader, FrameWriter, Stream};
+use annulet_net::{FrameError, FrameReader, FrameWriter, Stream};
 use annulet_ring::NodeId;
 use bytes::Bytes;
 use tokio::io::{ReadHalf, WriteHalf};
@@ -39,11 +40,17 @@ pub(crate) async fn run(
         return;
     }
     let heartbeats = Notify::new();
-    tokio::select! {
-        () = write(writer, messages, &heartbeats) => {}
-        reason = read(leader, &node.id, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "control link closed"),
+    let ended = tokio::select! {
+        // A write to a link that the node has closed fails too, so the reader says first how the link has ended.
+        biased;
+        ended = read(leader, &node.id, &mut reader, link, &heartbeats) => ended,
+        () = write(writer, messages, &heartbeats) => Err("nothing more can be sent".to_owned()),
+    };
+    tracing::debug!(%node, ?ended, "control link closed");
+    // These fail only when the event loop has stopped.
+    if ended.is_err() {
+        let _ = inbox.send(LoopInput::Event(Event::LinkReset { link })).await;
     }
-    // Fails only when the event loop has stopped.
     let _ = inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
 }
 
@@ -68,7 +75,7 @@ async fn write(
                     continue;
                 }
                 // No heartbeat has this number.
-                event_loop::frame(&ToNode::Grant { sequence: 0, problem: None, suspects: Vec::new(), unavailable: Vec::new(), database_to_shard: None })
+                event_loop::frame(&ToNode::Grant { sequence: 0, problem: None, suspects: Vec::new(), unavailable: Vec::new(), database_to_shard: None, fenced: Vec::new() })
             }
         };
         writer.buffer_mut().extend_from_slice(&frame);
@@ -83,25 +90,27 @@ async fn write(
     let _ = tokio::time::timeout(WRITE_TIMEOUT, writer.shutdown()).await;
 }
 
-/// Passes the node's messages to the event loop. Returns why the link has ended.
+/// Passes the node's messages to the event loop. Returns when the node has closed the link, or fails with another reason for its end.
 async fn read(
     leader: &LeaderHandle,
     id: &NodeId,
     reader: &mut FrameReader<ReadHalf<Stream>>,
     link: LinkId,
     heartbeats: &Notify,
-) -> String {
+) -> Result<(), String> {
     loop {
         let message = match reader.next().await {
             Ok(Some(frame)) => ToNameNode::decode(frame.name(), frame.get(1).unwrap_or_default()),
-            Ok(None) => return "the node closed it".to_owned(),
-            Err(error) => return error.to_string(),
+            Ok(None) => return Ok(()),
+            // A process that is killed does not end its TLS session.
+            Err(FrameError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
+            Err(error) => return Err(error.to_string()),
         };
         let message = match message {
             Ok(message) => message,
             Err(error) => {
                 tracing::warn!(%error, "malformed control message; closing the link");
-                return error.to_string();
+                return Err(error.to_string());
             }
         };
         if let ToNameNode::Heartbeat { .. } = message {
@@ -109,7 +118,7 @@ async fn read(
             leader.contacts.record(id);
         }
         if leader.inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
-            return "the NameNode is shutting down".to_owned();
+            return Err("the NameNode is shutting down".to_owned());
         }
     }
 }

@@ -20,9 +20,11 @@ pub use self::redb::RedbStore;
 use crate::RemoteError;
 
 /// Version of the stored state, in every kind of store.
-const FORMAT: u32 = 8;
+const FORMAT: u32 = 9;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
-const _: () = assert!(FORMAT == 8 && annulet_cluster::message::PROTOCOL_VERSION == 25);
+const _: () = assert!(FORMAT == 9 && annulet_cluster::message::PROTOCOL_VERSION == 26);
+/// The formats that this release opens. Later formats have only added fields with defaults, and the first write stores [`FORMAT`].
+const READABLE_FORMATS: std::ops::RangeInclusive<u64> = 8..=FORMAT as u64;
 
 /// A service in which several NameNodes share a store and elect their leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,7 +110,7 @@ pub enum StoreError {
     },
     /// An incompatible release has written the store.
     #[error(
-        "{location} has format {found}, and this release reads format {FORMAT}; run the release that wrote it"
+        "{location} has format {found}, and this release reads the formats 8 to {FORMAT}; run the release that wrote it"
     )]
     UnknownFormat {
         /// The file, or for example "the state in etcd".

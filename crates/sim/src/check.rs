@@ -86,6 +86,8 @@ pub(crate) struct Checkers {
     pub(crate) ownership: ownership::OwnershipChecker,
     commits: commit::CommitChecker,
     closed: freeze::FreezeChecker,
+    /// The number of resets whose slots were examined.
+    resets: usize,
     pub(crate) takeover: Option<TakeoverChecker>,
     pub(crate) violations: Violations,
 }
@@ -117,6 +119,7 @@ pub(crate) fn list(writes: &[ExecutedWrite]) -> String {
 impl Checkers {
     /// Checks everything that has happened in one step of the simulation.
     pub(crate) fn step(&mut self, world: &SimCluster, now: Duration) {
+        data_loss::examine_resets(world, &mut self.resets);
         let mut durability = world.durability.borrow_mut();
         for ran in sim_hooks::take_executed() {
             durability.ran(&ran);

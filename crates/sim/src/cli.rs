@@ -135,6 +135,10 @@ pub(crate) fn main() -> ExitCode {
                 options.replicas = replicas.or(Some(1));
                 options.replication = replication.or(Some(ReplicationMode::Sync));
             }
+            // M44 and M45 show only if a node with the only copy of its slots is silent for long.
+            if matches!(mutant, Some(Mutant::M44 | Mutant::M45)) {
+                options.replicas = replicas.or(Some(0));
+            }
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {

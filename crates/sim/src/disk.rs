@@ -105,6 +105,8 @@ pub(crate) struct SlotReset {
     pub(crate) holders: Vec<NodeRef>,
     /// The setting `replicas` at that time.
     pub(crate) replicas: usize,
+    /// Whether the previous owner was running, and had keys in the slot that the eviction policy keeps.
+    pub(crate) had_kept_keys: bool,
 }
 
 impl Disk {
@@ -150,7 +152,19 @@ impl DiskContent {
     pub(crate) fn is_left_behind(&self, node: &NodeRef, slot: Slot, epoch: Epoch) -> bool {
         let latest = self.decided.get(&slot).and_then(|history| history.last_key_value());
         let is_outdated = latest.is_some_and(|(&latest, _)| epoch < latest);
-        is_outdated && self.departed.contains(node) || self.ends_by_failover(slot, epoch)
+        is_outdated && self.departed.contains(node)
+            || self.ends_by_failover(slot, epoch)
+            || self.is_reset_after(slot, epoch)
+    }
+
+    /// Whether the store was lost, or restored from a backup.
+    pub(crate) fn was_replaced(&self) -> bool {
+        self.restores > 0
+    }
+
+    /// Whether a slot has started again empty after an epoch.
+    pub(crate) fn is_reset_after(&self, slot: Slot, epoch: Epoch) -> bool {
+        self.present(slot).is_some_and(|it| epoch < it.began)
     }
 
     /// Returns the present record of a slot.
@@ -268,7 +282,8 @@ impl DiskContent {
                 self.commits.push(Commit { slot, attempt, owner: after.owner.clone() });
             }
             _ if is_reset && !holders.is_empty() => {
-                self.resets.push(SlotReset { slot, at: sim::elapsed(), holders, replicas });
+                let at = sim::elapsed();
+                self.resets.push(SlotReset { slot, at, holders, replicas, had_kept_keys: false });
             }
             _ => {}
         }

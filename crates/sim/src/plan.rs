@@ -142,6 +142,8 @@ pub(crate) struct RunPlan {
     pub(crate) compresses: bool,
     /// Whether the near cache is on, and clients read hot keys.
     pub(crate) has_near_cache: bool,
+    /// Whether the eviction policies may give up every key.
+    pub(crate) is_pure_cache: bool,
     /// Whether an administrator keeps switching the mode of a database that clients use.
     pub(crate) switches_modes: bool,
     /// The memory limits of the DataNodes; `None`: they have none.
@@ -297,6 +299,7 @@ impl RunPlan {
             spills: false,
             compresses: false,
             has_near_cache: false,
+            is_pure_cache: false,
             switches_modes: false,
             memory: None,
             zones: Vec::new(),

@@ -83,6 +83,8 @@ pub(crate) struct SimCluster {
     /// Whether the DataNodes compress every string after every command.
     compresses: bool,
     has_near_cache: bool,
+    /// Whether the eviction policies may give up every key.
+    is_pure_cache: bool,
     /// The memory limits of the DataNodes; `None`: they have none.
     memory: Option<MemoryPlan>,
     /// Whether the operator has removed those limits.
@@ -179,6 +181,7 @@ impl SimCluster {
             spills,
             compresses: plan.compresses,
             has_near_cache: plan.has_near_cache,
+            is_pure_cache: plan.is_pure_cache,
             memory: plan.memory,
             has_more_memory: Cell::new(false),
             zones: plan.zones.clone(),
@@ -370,6 +373,11 @@ async fn serve(
         config.data_dir = Some("data".into());
         config.fsync = if plan.syncs_always { "always" } else { "everysec" }.to_owned();
         config.compaction_min_size = plan.compaction_min_size;
+    }
+    // Only a pure cache gives up the slots of a silent node. No key is evicted, because these nodes never fill.
+    if world.is_pure_cache {
+        config.maxmemory_policy = "allkeys-lru".to_owned();
+        config.unsharded_maxmemory_policy = "allkeys-lru".to_owned();
     }
     config.zone = world.zones.get(index).cloned();
     if let Some(MemoryPlan { limits, policy }) =

@@ -61,6 +61,8 @@ class Faults:
             impossible.add("lose-namenode-directory")
         if not self._cluster.settings.zones:
             impossible.add("isolate-zone")
+        if not self._cluster.settings.replicas:
+            impossible |= self.destructive_kinds()
         return [kind for kind in KINDS if kind not in impossible]
 
     def destructive_kinds(self):

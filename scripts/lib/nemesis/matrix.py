@@ -41,6 +41,8 @@ MATRIX = dict(enumerate((
     "--full noeviction --etcd --zones 2 --faults jump-clock,jump-namenode-clock,kill-namenode,isolate-zone,kill,join,drain",
     "--switches --full no --near-cache",
     "--switches --full volatile-lru --storage disk",
+    "--replicas 0 --storage memory --full no",
+    "--replicas 0 --storage memory --full allkeys-lru",
 ), 1))
 
 

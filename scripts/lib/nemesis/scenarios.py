@@ -327,10 +327,10 @@ def isolated_owner(experiment):
 
 @scenario(**ONE_REPLICA_NODE)
 def isolated_owner_and_replica(experiment):
-    """An owner is cut off together with its replicas. Each side serves its own keys without an error."""
+    """An owner is cut off together with its replicas. Their slots wait, and the other nodes serve their own keys without an error."""
     cluster = experiment.cluster
     owner, replica, *others = cluster.nodes
-    probes = [Probe(cluster, owner, [owner]), Probe(cluster, others[0], others)]
+    probes = [Probe(cluster, others[0], others)]
     with partition(experiment, cluster.network.around(owner.host, replica.host), f"split off {owner}, {replica}"):
         watch(experiment, probes)
         expect_status(experiment, "slots that wait", lambda status: status["replication"]["unavailable_slots"])

@@ -15,6 +15,7 @@ pub(super) mod replica_removal;
 pub(super) mod restored_copies;
 pub(super) mod settings;
 pub(super) mod sharding;
+mod sole_copies;
 
 use crate::coordinator::mover::batches::{log_overdue_migrations, start_migrations};
 use crate::coordinator::mover::queue::update_plan;

@@ -8,3 +8,4 @@ pub(super) mod key_counts;
 pub(super) mod large_databases;
 pub(super) mod links;
 pub(super) mod node_losses;
+pub(super) mod protection;

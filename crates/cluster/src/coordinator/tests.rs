@@ -27,6 +27,7 @@ mod restored_copies;
 mod second_cluster;
 mod settings;
 mod sharding;
+mod sole_copies;
 mod stale_store;
 mod status;
 
@@ -465,6 +466,9 @@ impl TestCluster {
                 }
             }
         }
+        if let ToNode::Grant { fenced, .. } = &message {
+            process.load.renewals.fenced.clone_from(fenced);
+        }
         if let (ToNode::ListRestored, Some(disk)) = (&message, &process.disk) {
             let message =
                 ToNameNode::RestoredCopies { slots: disk.copies.keys().copied().collect() };
@@ -536,7 +540,9 @@ impl TestCluster {
                 let sequence = process.sequence;
                 let version = process.view.version();
                 let unix_ms = Some(wall_time(self.now_ms, process.clock_error_ms));
-                let load = Load { replicates_synchronously: true, unix_ms, ..process.load.clone() };
+                let mut load =
+                    Load { replicates_synchronously: true, unix_ms, ..process.load.clone() };
+                load.protection.version = version;
                 self.send(name, ToNameNode::Heartbeat { sequence, version, load });
             }
         }

@@ -6,6 +6,8 @@ use annulet_ring::{Epoch, NodeId, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::{CompressionStats, HealthReport, SpillStats, Traffic, Workload};
+use crate::node_lease::RenewalReport;
+use crate::protection::ProtectionReport;
 use crate::sharding::SwitchReport;
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.
@@ -124,6 +126,14 @@ pub struct Load {
     /// The node's spill file, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spill: Option<Box<SpillStats>>,
+    /// Whether the node is about to close this link and to open another one. Any other close means that its process has ended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_reconnecting: bool,
+    /// The node's slots that may hold keys which the eviction policy keeps.
+    pub protection: ProtectionReport,
+    /// The leases of other members that the node has renewed, or refuses to renew.
+    #[serde(skip_serializing_if = "RenewalReport::is_empty")]
+    pub renewals: RenewalReport,
 }
 
 impl Load {

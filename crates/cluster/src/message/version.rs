@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 /// Version of the control messages and of the frames between DataNodes. All processes of a cluster speak the same one.
-pub const PROTOCOL_VERSION: u32 = 25;
+pub const PROTOCOL_VERSION: u32 = 26;
 
 /// The release of this program.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -37,7 +37,7 @@ pub fn check_protocol(registration: &[u8]) -> Result<(), IncompatibleRelease> {
     let advice = match protocol.cmp(&PROTOCOL_VERSION) {
         std::cmp::Ordering::Equal => return Ok(()),
         std::cmp::Ordering::Less => "upgrade the node",
-        std::cmp::Ordering::Greater => "upgrade the NameNodes first, and skip no minor release",
+        std::cmp::Ordering::Greater => "upgrade the NameNodes too",
     };
     // The caller may not have authenticated, and this text is logged.
     let release = release.chars().filter(char::is_ascii_graphic).take(32).collect();

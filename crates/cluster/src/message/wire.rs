@@ -92,6 +92,8 @@ struct GrantBody {
     unavailable: Vec<NodeId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     database_to_shard: Option<u8>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fenced: Vec<NodeRef>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -219,10 +221,19 @@ impl ToNode {
             }
             Self::Config(config) => ("CONFIG", json(&config)),
             Self::Migrate(order) => ("MOVE", json(&order)),
-            Self::Grant { sequence, problem, suspects, unavailable, database_to_shard } => (
-                "GRANT",
-                json(&GrantBody { sequence, problem, suspects, unavailable, database_to_shard }),
-            ),
+            Self::Grant { sequence, problem, suspects, unavailable, database_to_shard, fenced } => {
+                (
+                    "GRANT",
+                    json(&GrantBody {
+                        sequence,
+                        problem,
+                        suspects,
+                        unavailable,
+                        database_to_shard,
+                        fenced,
+                    }),
+                )
+            }
             Self::Leaving { refused, stay, evicts_bytes } => {
                 ("LEAVING", json(&LeavingBody { refused, stay, evicts_bytes }))
             }
@@ -253,9 +264,15 @@ impl ToNode {
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => Self::Migrate(parse(verb, body)?),
             b"GRANT" => {
-                let GrantBody { sequence, problem, suspects, unavailable, database_to_shard } =
-                    parse(verb, body)?;
-                Self::Grant { sequence, problem, suspects, unavailable, database_to_shard }
+                let GrantBody {
+                    sequence,
+                    problem,
+                    suspects,
+                    unavailable,
+                    database_to_shard,
+                    fenced,
+                } = parse(verb, body)?;
+                Self::Grant { sequence, problem, suspects, unavailable, database_to_shard, fenced }
             }
             b"LEAVING" => {
                 let LeavingBody { refused, stay, evicts_bytes } = parse(verb, body)?;

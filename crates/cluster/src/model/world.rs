@@ -115,7 +115,7 @@ impl ModelCluster {
                 domain: FailureDomain::default(),
                 pid: 1,
             };
-            (node(n).id, StoredMember { info, stay: false, synced_position: 0 })
+            (node(n).id, StoredMember::new(info))
         });
         let mut stored = DurableState {
             cluster_id: Self::cluster_id(),

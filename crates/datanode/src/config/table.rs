@@ -33,12 +33,12 @@ annulet_net::settings! {
         /// The address of an admin port, to which you can connect with telnet to drain the node. The default is the client port plus 300,
         /// on localhost only. "off" closes the port.
         drain_listen: Option<String> = None, string;
-        /// Lets you open the admin port `drain-listen` to other machines. Anybody who reaches that port can remove the node from the
-        /// cluster without a password.
+        /// Lets you open the admin port `drain-listen` to other machines. That port has no TLS, and it asks for a password only if the
+        /// cluster has one.
         drain_allow_remote: bool = false, boolean;
         /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). Both are off unless you set an address.
         metrics_listen: Option<String> = None, string;
-        /// Includes the names of the most frequently used keys in the Prometheus metrics.
+        /// Includes the names of the most frequently used keys in the Prometheus metrics, as long as the cluster has no password.
         metrics_key_names: bool = false, boolean;
         /// The address on which the node acts as a Redis Sentinel, for clients that expect one. This feature is off unless you set an
         /// address.
@@ -96,7 +96,7 @@ annulet_net::settings! {
         /// The password of the user `default`. Set it in the configuration file or the environment, because a flag is visible in `ps`.
         requirepass: Option<Password> = None, Password::parse;
         /// A file with ACL users, in the format of Redis. If you edit the file and restart one node, the users in the file replace the
-        /// users on all nodes. To go back to an earlier file, run ACL LOAD. The node also needs a cluster secret.
+        /// users on all nodes. To go back to an earlier file, run ACL LOAD.
         aclfile: Option<PathBuf> = None, path;
         /// The number of entries that ACL LOG keeps. An entry takes up to 2 KiB.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);
@@ -106,6 +106,7 @@ annulet_net::settings! {
         /// Accepts only clients on the same machine as long as no password is set, as in Redis.
         protected_mode: bool = true, boolean;
         /// The file that contains the cluster secret, a password that DataNodes and NameNodes use among themselves.
+        /// A cluster on one machine needs no such setting, because it creates `~/.annulet/secret`.
         secret_file: Option<PathBuf> = None, path;
         /// If a password is required, a client that has not authenticated within this number of milliseconds is disconnected.
         auth_timeout_ms: u64 = 10_000, duration(100);

@@ -155,6 +155,7 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             SlotState::Promoting { .. } => Err(stalled(Stall::Promotion)),
             _ => Err(stalled(Stall::Migration)),
         },
+        Access::Run if !node.network.lease.covers(call.now) => Err(stalled(Stall::NoLease)),
         // The mode is read under the slot's lock, which the count for a switch takes too. So that count misses no write (R30).
         Access::Run
             if let access @ (DatabaseAccess::Closed | DatabaseAccess::Switched) = node.memory.commands.databases.access(call.db)

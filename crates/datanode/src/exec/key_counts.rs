@@ -32,6 +32,7 @@ pub(super) fn read_counts<T>(
     let result = read(&counts, unavailable);
     // These checks follow the read, so that they cover every change that the read has seen.
     if node.slots.fence.may_reject(call.routed_by)
+        || !node.network.lease.covers(call.now)
         || node.memory.commands.databases.access(call.db) != DatabaseAccess::Open
     {
         return None;

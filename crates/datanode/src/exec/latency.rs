@@ -119,7 +119,7 @@ pub(crate) fn report_if_slow(node: &Node, request: FinishedRequest<'_>) {
 pub(crate) fn note_stall(node: &Node, stall: Stall, owner: Option<NodeId>, since_ms: u64) {
     let kind = match stall {
         Stall::Migration | Stall::Paused | Stall::ModeSwitch => CauseKind::Migration,
-        Stall::Promotion | Stall::TooFewReplicas => CauseKind::Failover,
+        Stall::Promotion | Stall::TooFewReplicas | Stall::NoLease => CauseKind::Failover,
         Stall::Busy => CauseKind::Execution,
         Stall::LogBacklog | Stall::DiskFault => CauseKind::Disk,
         Stall::Spill => CauseKind::Memory,

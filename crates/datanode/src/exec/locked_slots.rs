@@ -1,6 +1,7 @@
 //! The slots of a command that has been admitted.
 
 use annulet_cluster::mutant::{self, Mutant};
+use annulet_cluster::protection::ProtectedSlots;
 use annulet_commands::{Context, Run, SlotContext};
 use annulet_net::clock;
 use annulet_resp::Reply;
@@ -187,6 +188,10 @@ impl<'n> LockedSlots<'_, 'n> {
                 }
                 self.invocation.seal(guard, call.spec.is_write());
             }
+            let protection = &self.invocation.node.durability.protection;
+            if call.spec.is_write() && !protection.covers(ProtectedSlots::ALL) {
+                protect(guard, self.invocation);
+            }
         }
         if self.guards.len() > 1 || self.invocation.deferred.is_some() {
             // A client may count or list the keys as soon as it has read one of the slots, or has got a message.
@@ -215,6 +220,16 @@ fn context<'a>(guards: &'a mut [SlotLock<'_>], call: &Call<'_>) -> Context<'a> {
     match guards {
         [guard] => Context::single(call.now, call.db, guard.entries()),
         guards => Context::new(call.now, call.db, guards.iter_mut().map(SlotGuard::entries)),
+    }
+}
+
+/// Makes the reply to a write wait until its slot is known to be protected, if the slot has keys that cannot be evicted (R33).
+#[inline(never)]
+fn protect(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>) {
+    let node = invocation.node;
+    let slots = node.memory.protection_for(&guard.entries());
+    if !node.durability.protection.covers(slots) {
+        invocation.wait_for_ticket(node.durability.protection.require(slots));
     }
 }
 

@@ -211,9 +211,7 @@ fn run_checked_out(
             }
             Err(lost) => {
                 invocation.deferred.get_or_insert_default().garbage.push(lost);
-                if node.topology.view().policy().is_sync() {
-                    invocation.wait_for_ticket(Ticket::revoked());
-                }
+                invocation.wait_for_ticket(Ticket::revoked());
             }
         }
     }

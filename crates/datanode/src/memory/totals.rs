@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_cluster::message::{Load, UnevictableMemory};
+use annulet_cluster::protection::ProtectedSlots;
 use annulet_cluster::sharding::Sharding;
 use annulet_net::task;
 use annulet_ring::{NodeRef, Slot, SlotSet};
@@ -10,6 +11,7 @@ use annulet_store::Db;
 
 use super::Memory;
 use super::capacity::ImportCapacity;
+use crate::state::slots::slot_stats::KeyCounts;
 
 /// Reading the clock takes as long as counting a slot, so the count is [paced](task::pace) only once in this many slots.
 const SLOTS_PER_STEP: usize = 16;
@@ -25,6 +27,8 @@ pub(crate) struct OwnedSlotTotals {
     /// `bytes`, and the memory that the spilled values would take.
     pub(crate) content_bytes: u64,
     pub(crate) unevictable: UnevictableMemory,
+    /// The slots that may hold keys which the eviction policies keep. Slots that are changing their owner count too.
+    pub(crate) protected: ProtectedSlots,
     pub(crate) sharded: ShardedBytes,
     /// The served slots that are far larger than the others.
     pub(crate) oversized_slots: Vec<Slot>,
@@ -48,8 +52,12 @@ impl Memory {
     /// Returns sums over the slots that this node serves, and over those of which it is a replica. Takes milliseconds, so no
     /// worker may call it.
     pub(crate) fn served(&self) -> OwnedSlotTotals {
-        let mut served = OwnedSlotTotals::default();
         let view = self.topology.view();
+        let mut served = OwnedSlotTotals { protected: ProtectedSlots::NONE, ..Default::default() };
+        // The NameNode gives up no slot that may have a copy on a replica or a disk, so such a node need not tell its slots apart.
+        if view.policy().replicas > 0 || self.durability.persistence.is_some() {
+            served.protected = ProtectedSlots::ALL;
+        }
         let me = self.topology.me();
         let capacity = ImportCapacity::of(self);
         let mut sizes = Vec::new();
@@ -71,6 +79,15 @@ impl Memory {
                 task::pace();
             }
             let figures = self.slots.stats(slot);
+            if figures.keys > 0 && served.protected != ProtectedSlots::ALL {
+                let of_database = |db| {
+                    let KeyCounts { keys, expires } = figures.database(db);
+                    self.protection_of(db, keys, expires)
+                };
+                let databases = Db::all().filter(|db| figures.database(*db).keys > 0);
+                served.protected =
+                    databases.map(of_database).fold(served.protected, ProtectedSlots::union);
+            }
             if figures.serves {
                 let hidden = unexpected.iter().filter(|db| figures.database(**db).keys > 0);
                 served.hidden_databases.extend(hidden.map(|db| db.number()));

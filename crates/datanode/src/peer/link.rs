@@ -3,7 +3,7 @@
 //! This folder has the frames of the link, the code that opens it, and its sending side. The receiving side is in `peer/server.rs`.
 
 pub(super) mod client;
-pub(super) mod connect;
+pub(crate) mod connect;
 pub(super) mod error;
 pub(super) mod exchange;
 pub(super) mod expiry;

@@ -133,6 +133,7 @@ fn revoke_replies(node: &Node, guard: &mut SlotLock<'_>) {
     // A read of the key counts locks no slot. From here on it either has its ticket already, or does not count this slot.
     guard.withdraw_counts();
     node.durability.replication.revoke_tickets(guard.slot(), |_| true);
+    node.durability.protection.revoke();
 }
 
 /// Applies a decision that topology `version` contains to a locked slot. The caller attaches the replicas of a slot that this node
@@ -323,6 +324,7 @@ pub(crate) fn configure(
             node.topology.set_remote(slot, change.owner.as_ref() != Some(&me));
         }
     }
+    node.network.lease.peer_renewals.lock().retain_members(|it| view.knows(it));
     start_resync_backlogs(node, &view, &me);
     settings::apply(node, &other_settings);
     acl::apply(&node.acl, view.settings(), &node.settings.initial, &node.clients);
@@ -371,6 +373,9 @@ fn note_owner_failure(
         || has_failed_over && node.durability.replication.may_lose_writes_in_failover()
     {
         node.durability.replication.note_loss(view.version());
+    }
+    if let Some(deposed) = before.owner(slot).filter(|_| is_reset || has_failed_over) {
+        node.network.lease.peer_renewals.lock().depose(deposed, view.version());
     }
     // A slot whose replicas do not answer is without an owner first, and has its failover in a later version.
     let has_lost_owner = has_failed_over || decision.owner.is_none();
@@ -446,7 +451,7 @@ pub(crate) fn start_over(node: &Node) -> Vec<DetachedEntries> {
     }
     for slot in Slot::all() {
         let mut guard = node.slots.keyspace().lock(slot);
-        if guard.is_replicated() {
+        if guard.is_replicated() || guard.companion().serves() {
             revoke_replies(node, &mut guard);
         }
         let epoch = guard.companion().epoch();

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::MemberInfo;
 use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, clock};
 use parking_lot::Mutex;
@@ -144,29 +144,17 @@ impl Sentinel {
 
     /// Keeps [`Self::masters`] current.
     async fn follow_cluster(&self) {
-        let Node { slots, network, topology, .. } = &*self.node;
-        let mut changes = slots.state_changes();
+        let mut changes = self.node.slots.state_changes();
         loop {
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
-            if !network.has_namenode() {
-                // The node has to find out whether it is cut off. The next answer to a heartbeat replaces this list.
-                let me = topology.me();
-                let view = topology.view();
-                let others = view.members_in_service().filter(|it| it.node != me);
-                network.unreachable.set_suspects(others.map(|it| it.node.id.clone()).collect());
-            }
             self.refresh();
         }
     }
 
     /// Reads what the NameNode has last published. A node that may have been left behind by the others lists no members.
     fn refresh(&self) {
-        let Node { topology, network, lifecycle, .. } = &*self.node;
-        let view = topology.view();
-        let is_reached = |it: &&MemberInfo| network.unreachable.reason(&it.node).is_none();
-        let is_isolated = !network.has_namenode()
-            && view.members_in_service().filter(is_reached).count() * 2
-                <= view.members_in_service().count();
+        let Node { network, lifecycle, .. } = &*self.node;
+        let is_isolated = network.lease.is_cut_off.load(Relaxed);
         let is_refused = lifecycle.suspension.is_refused();
         let before = Arc::clone(&self.masters.borrow());
         let mut masters = Masters::read(&self.node, &before);

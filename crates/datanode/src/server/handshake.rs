@@ -22,7 +22,7 @@ use crate::peer::activity::{answer_activity, answer_analysis};
 use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
 use crate::peer::wire::{LinkPurpose, PeerGreeting};
-use crate::tasks::{migration, replication};
+use crate::tasks::{migration, node_lease, replication};
 use crate::util::socket::{IoOutcome, Socket};
 
 /// The largest number of connections that have not completed the handshake.
@@ -125,6 +125,11 @@ async fn pass_on(
             // A node that leaves does not wait for this connection.
             drop(inbound);
             replication::leases::grant(node, socket, &greeting.node).await;
+            Ok(())
+        }
+        LinkPurpose::NodeLease => {
+            drop(inbound);
+            node_lease::grant(node, socket, &greeting.node).await;
             Ok(())
         }
         LinkPurpose::Echo => {

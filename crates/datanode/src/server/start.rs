@@ -32,8 +32,8 @@ use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{
-    control, credentials, drain, handover, housekeeping, mode_switch, near_cache, replication,
-    watchdog,
+    control, credentials, drain, handover, housekeeping, mode_switch, near_cache, node_lease,
+    replication, watchdog,
 };
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
@@ -200,6 +200,7 @@ impl DataNode {
             })?;
         }
         tokio::spawn(credentials::remember_users(Arc::clone(&node)));
+        tokio::spawn(node_lease::run(Arc::clone(&node)));
         tokio::spawn(watchdog::run(Arc::clone(&node)));
         tokio::spawn(sentinel::switch_clients(Arc::clone(&node)));
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));

@@ -108,13 +108,15 @@ pub(crate) struct Retry<'a> {
     /// The time from which the timeout counts, in milliseconds since boot. It restarts while the slot is expected to become available.
     pub(super) since_ms: u64,
     renewals: u32,
+    /// The owner of the slot when the latest attempt began, unless that was the first attempt.
+    tried: Option<NodeRef>,
 }
 
 impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
         let since_ms = clock::boot_millis();
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self { node, changes: node.slots.changes(), backoff, since_ms, renewals: 0 }
+        Self { node, changes: node.slots.changes(), backoff, since_ms, renewals: 0, tried: None }
     }
 
     /// Returns the time at which the command times out, in milliseconds since boot.
@@ -137,6 +139,8 @@ impl<'a> Retry<'a> {
         let owner = self.node.topology.view().owner(slot).cloned();
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;
         reason.note_delay(self.node, owner.as_ref(), self.since_ms);
+        let next = self.node.topology.view().owner(slot).cloned();
+        let tried = std::mem::replace(&mut self.tried, next);
         if clock::boot_millis() < self.deadline() {
             return Ok(());
         }
@@ -151,7 +155,9 @@ impl<'a> Retry<'a> {
                 self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
             WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::NeedsCredit(_) => true,
-            WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
+            // An attempt to connect takes a while, and the slot may have got another owner meanwhile.
+            WaitReason::Unreachable(_) => tried.is_some() && tried != self.tried,
+            WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         if !ends_by_itself {
             return Err(reason.error(&self.node.network, slot));

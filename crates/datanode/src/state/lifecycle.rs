@@ -91,20 +91,30 @@ pub(crate) enum SuspensionCause {
     OutOfService,
 }
 
-/// Whether the NameNode has told the node to stop serving clients, and why.
+/// Whether the node refuses its clients, and why.
 #[derive(Debug, Default)]
 pub(crate) struct Suspension {
-    /// Whether there is a cause. Each command reads it.
+    /// Whether there is a cause, or the node is cut off. Each command reads it. Written while `cause` is locked.
     is_active: AtomicBool,
+    /// What the NameNode has told the node.
     cause: Mutex<Option<SuspensionCause>>,
+    /// Whether the node has been without a lease for longer than a command waits. Written while `cause` is locked.
+    is_cut_off: AtomicBool,
 }
 
 impl Suspension {
     /// Suspends the node, or with `None` lets it serve again.
     pub(crate) fn set(&self, cause: Option<SuspensionCause>) {
         let mut current = self.cause.lock();
-        self.is_active.store(cause.is_some(), Relaxed);
+        self.is_active.store(cause.is_some() || self.is_cut_off.load(Relaxed), Relaxed);
         *current = cause;
+    }
+
+    /// Suspends the node because it has no lease, or ends that. Returns whether this is a change.
+    pub(crate) fn set_cut_off(&self, is_cut_off: bool) -> bool {
+        let cause = self.cause.lock();
+        self.is_active.store(cause.is_some() || is_cut_off, Relaxed);
+        self.is_cut_off.swap(is_cut_off, Relaxed) != is_cut_off
     }
 
     /// Returns whether the node is suspended.
@@ -120,12 +130,15 @@ impl Suspension {
 
     /// Returns why the node is suspended, if it is.
     pub(crate) fn reason(&self) -> Option<String> {
-        self.cause.lock().clone().map(|cause| match cause {
-            SuspensionCause::Refused(reason) => reason,
-            SuspensionCause::OutOfService => {
-                "This node is cut off from the other nodes or stuck; use another one, and see \"annulet status\"".to_owned()
+        let state = match self.cause.lock().clone() {
+            Some(SuspensionCause::Refused(reason)) => return Some(reason),
+            Some(SuspensionCause::OutOfService) => "is cut off from the other nodes or stuck",
+            None if self.is_cut_off.load(Relaxed) => {
+                "reaches neither the NameNode nor a majority of the nodes"
             }
-        })
+            None => return None,
+        };
+        Some(format!("This node {state}; use another one, and see \"annulet status\""))
     }
 }
 

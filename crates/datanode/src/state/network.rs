@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use self::pending_changes::PendingConfigChanges;
 use self::unreachable_peers::UnreachablePeers;
 use super::near_cache::NearCache;
+use super::node_lease::NodeLease;
 
 /// Capacity of the queue of the control link. Senders wait when it is full.
 pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
@@ -29,6 +30,7 @@ pub(crate) struct Network {
     pub(crate) control: mpsc::Sender<ToNameNode>,
     /// The state of the link to the NameNode.
     pub(crate) control_link: watch::Sender<ControlLinkState>,
+    pub(crate) lease: NodeLease,
     /// Makes the control link send a heartbeat before its time.
     pub(crate) heartbeat_requested: Notify,
     /// Changes of the cluster's settings that clients of this node have asked for.
@@ -73,6 +75,7 @@ impl Network {
             tls,
             control,
             control_link: watch::Sender::new(ControlLinkState::New),
+            lease: NodeLease::default(),
             heartbeat_requested: Notify::new(),
             config_changes: PendingConfigChanges::default(),
             peers_inbound: AtomicUsize::new(0),

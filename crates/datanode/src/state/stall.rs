@@ -31,11 +31,13 @@ pub(crate) enum Stall {
     LeaseRecall = 11,
     /// The command's database is closed while its mode is switched, which ends with a decision of the NameNode.
     ModeSwitch = 12,
+    /// This node's lease has ended, because it reaches neither the NameNode nor a majority of the members.
+    NoLease = 13,
 }
 
 impl Stall {
     /// All stalls, in the order of their numbers.
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Migration,
         Self::Promotion,
         Self::Busy,
@@ -49,6 +51,7 @@ impl Stall {
         Self::Subscribers,
         Self::LeaseRecall,
         Self::ModeSwitch,
+        Self::NoLease,
     ];
 
     /// Returns whether the stall ends without a repair. A command waits for such a stall beyond its deadline.
@@ -63,7 +66,9 @@ impl Stall {
             | Self::Spill
             | Self::Subscribers
             | Self::LeaseRecall => true,
-            Self::DiskFault | Self::ReplicaUnresponsive | Self::TooFewReplicas => false,
+            Self::DiskFault | Self::ReplicaUnresponsive | Self::TooFewReplicas | Self::NoLease => {
+                false
+            }
         }
     }
 
@@ -83,6 +88,7 @@ impl Stall {
             Self::Subscribers => "subscribers",
             Self::LeaseRecall => "lease_recall",
             Self::ModeSwitch => "mode_switch",
+            Self::NoLease => "no_lease",
         }
     }
 
@@ -105,6 +111,9 @@ impl Stall {
             Self::LeaseRecall => "waits for the near caches of other nodes to drop a key",
             Self::ModeSwitch => {
                 "waits for the NameNode to finish switching the mode of this database"
+            }
+            Self::NoLease => {
+                "is on a node that reaches neither the NameNode nor a majority of the nodes"
             }
         }
     }

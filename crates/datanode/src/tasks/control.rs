@@ -1,5 +1,6 @@
 //! The control link: this node's connection to the NameNode, which is opened again whenever it breaks.
 
+mod heartbeats;
 mod wire;
 
 use std::net::SocketAddr;
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::{
-    Config, DiskReport, DiskSpace, Load, PROTOCOL_VERSION, RELEASE, Refusal, Registration,
-    SlotsAtEpoch, ToNameNode, ToNode,
+    Config, DiskReport, PROTOCOL_VERSION, RELEASE, Refusal, Registration, SlotsAtEpoch, ToNameNode,
+    ToNode,
 };
 use annulet_cluster::view::ViewUpdateError;
 use annulet_disk::ClusterIdentity;
@@ -23,14 +24,12 @@ use annulet_store::DetachedEntries;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::heartbeats::Heartbeats;
 use self::wire::{prove, receive, send};
-use super::drain::shutdown;
 use super::migration::source;
-use super::persistence;
-use crate::durability::log_queue::LogQueue;
-use crate::memory::{self, database_sizes};
+use super::{node_lease, persistence};
 use crate::node::Node;
-use crate::reconfiguration::{assignment, settings, stale_replicas};
+use crate::reconfiguration::{assignment, stale_replicas};
 use crate::state::lifecycle::{DrainState, SuspensionCause};
 use crate::state::network::ControlLinkState;
 use crate::state::stats;
@@ -48,6 +47,8 @@ const _: () = assert!(CONNECT_TIMEOUT.as_millis() as u64 + RETRY_MAX_MS < RECOVE
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(5_000);
 /// A link that takes no message for this long is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the last heartbeat of a link may take to be written.
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The shortest time over which the rate of commands is measured.
 const RATE_WINDOW_MS: u64 = 20;
@@ -175,18 +176,26 @@ type Writer = FrameWriter<WriteHalf<Stream>>;
 impl ControlLink<'_> {
     async fn run(mut self) -> DisconnectReason {
         match self.open().await {
-            Ok((reader, writer, heartbeat)) => {
+            Ok((reader, mut writer, mut heartbeats)) => {
                 tracing::info!(namenode = %self.node.settings.initial.namenode, node = %self.node.topology.me(), "registered with the NameNode");
                 self.backoff.reset();
                 self.control_link.send_replace(ControlLinkState::Linked);
-                self.serve(reader, writer, heartbeat).await
+                let ended = self.serve(reader, &mut writer, &mut heartbeats).await;
+                // Otherwise the NameNode would take the close for the end of this process. If this heartbeat cannot be sent, the link
+                // is broken or silent, and then its close proves nothing either.
+                if !matches!(ended, DisconnectReason::Left) {
+                    let last = heartbeats.next(self.node, self.command_rate, true);
+                    let _ =
+                        tokio::time::timeout(LAST_WRITE_TIMEOUT, send(&mut writer, &last)).await;
+                }
+                ended
             }
             Err(ended) => ended,
         }
     }
 
     /// Connects, registers, and applies the whole configuration.
-    async fn open(&mut self) -> Result<(Reader, Writer, Duration), DisconnectReason> {
+    async fn open(&mut self) -> Result<(Reader, Writer, Heartbeats), DisconnectReason> {
         let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let disk = self.disk_report().await?;
         let stream = leader::connect(
@@ -220,6 +229,7 @@ impl ControlLink<'_> {
                 ended => ended,
             })?;
         }
+        let sent_ms = clock::boot_millis();
         send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect, local_ip)))
             .await
             .map_err(|error| broken(&error))?;
@@ -239,8 +249,9 @@ impl ControlLink<'_> {
                     let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
                     self.node.memory.lazy_free.free(applied.map_err(|error| broken(&error))?);
                 }
+                node_lease::extend(self.node, sent_ms);
                 *self.linked_address = address;
-                Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
+                Ok((reader, writer, Heartbeats::new(heartbeat_ms)))
             }
             ToNode::Refused { refusal, reason } => Err(self.refused(refusal, reason)),
             other => {
@@ -251,6 +262,10 @@ impl ControlLink<'_> {
 
     /// Carries out a refusal, and returns how the link ends.
     fn refused(&self, refusal: Refusal, reason: String) -> DisconnectReason {
+        // The NameNode knows another history of the cluster, and tells the operator to copy the keys from this node.
+        if matches!(refusal, Refusal::DataLoss | Refusal::Invalid) {
+            node_lease::extend(self.node, clock::boot_millis() + RETRY_MAX_MS);
+        }
         match refusal {
             Refusal::DeclaredDead => DisconnectReason::Rejoin,
             Refusal::TryAgain => DisconnectReason::Broken(reason),
@@ -358,22 +373,21 @@ impl ControlLink<'_> {
     async fn serve(
         &mut self,
         mut reader: Reader,
-        mut writer: Writer,
-        heartbeat: Duration,
+        writer: &mut Writer,
+        heartbeats: &mut Heartbeats,
     ) -> DisconnectReason {
-        let mut ticks = tokio::time::interval(heartbeat);
+        let mut ticks = tokio::time::interval(Duration::from_millis(heartbeats.interval_ms));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut sequence = 0;
         let mut heard_at = clock::boot_millis();
         let ended = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let leave = self.node.lifecycle.drain.borrow().pending_request();
         if let Some(leave) = leave
-            && let Err(error) = send(&mut writer, &leave).await
+            && let Err(error) = send(writer, &leave).await
         {
             return ended(&error);
         }
         for request in self.in_doubt_queries().await {
-            if let Err(error) = send(&mut writer, &request).await {
+            if let Err(error) = send(writer, &request).await {
                 return ended(&error);
             }
         }
@@ -388,7 +402,7 @@ impl ControlLink<'_> {
                     match message {
                         Ok(ToNode::Config(config)) => applying = Some(self.configure(config)),
                         Ok(ToNode::ListRestored) => listing = Some(self.list_restored()),
-                        Ok(message) => if let Err(ended) = self.handle_message(message) { return ended },
+                        Ok(message) => if let Err(ended) = self.handle_message(message, heartbeats) { return ended },
                         Err(ended) => return ended,
                     }
                 }
@@ -407,13 +421,13 @@ impl ControlLink<'_> {
                     listing = None;
                     heard_at = clock::boot_millis();
                     let Some(slots) = listed else { return ended(&"the thread that locks slots has ended") };
-                    if let Err(error) = send(&mut writer, &ToNameNode::RestoredCopies { slots }).await {
+                    if let Err(error) = send(writer, &ToNameNode::RestoredCopies { slots }).await {
                         return ended(&error);
                     }
                 }
                 Some(message) = self.queue.recv() => {
                     if self.node.network.config_changes.start_sending(&message)
-                        && let Err(error) = send(&mut writer, &message).await
+                        && let Err(error) = send(writer, &message).await
                     {
                         return ended(&error);
                     }
@@ -422,9 +436,8 @@ impl ControlLink<'_> {
                 () = self.node.network.heartbeat_requested.notified() => beat = true,
             }
             if beat {
-                sequence += 1;
-                let heartbeat = self.heartbeat(sequence);
-                if let Err(error) = send(&mut writer, &heartbeat).await {
+                let heartbeat = heartbeats.next(self.node, self.command_rate, false);
+                if let Err(error) = send(writer, &heartbeat).await {
                     return ended(&error);
                 }
             }
@@ -451,72 +464,6 @@ impl ControlLink<'_> {
         queries
     }
 
-    fn heartbeat(&mut self, sequence: u64) -> ToNameNode {
-        let node = self.node;
-        let command_rate = self.command_rate.follow(node.stats.commands(), clock::boot_millis());
-        node.stats.pace.store(command_rate, Relaxed);
-        let served = *node.stats.served.lock();
-        let databases = node.stats.databases.lock().clone();
-        // Read first: a topology is in the log before it is in the view, so `has_unsynced_topology` covers this version.
-        let version = node.topology.view().version();
-        let load = Load {
-            keys: served.keys,
-            counted_slots: served.slots,
-            counted_slots_checksum: served.slots_checksum,
-            used_bytes: stats::get(&node.stats.content_bytes),
-            memory_bytes: node.memory.used_bytes(),
-            memory_bytes_max: node.memory.max(),
-            maxmemory: node.memory.nominal_max(),
-            evicted_keys: stats::get(&node.memory.evicted),
-            connections: node.clients.count() as u64,
-            serves_clients: shutdown::serves_clients(node),
-            commands_per_second: command_rate,
-            workload: node.stats.workload.lock().clone(),
-            traffic: Box::new(node.stats.traffic.lock().clone()),
-            oversized_slots: node.stats.oversized_slots.lock().clone(),
-            slots_leaving: stats::get(&node.migration.slots_leaving) as u32,
-            slots_arriving: stats::get(&node.migration.slots_arriving) as u32,
-            sent_keys_per_second: stats::get(&node.stats.sent_keys_per_second),
-            sent_bytes_per_second: stats::get(&node.stats.sent_bytes_per_second),
-            free_bytes: node.memory.free_bytes(),
-            unevictable: node.memory.unevictable.lock().clone(),
-            is_stopping: node.lifecycle.is_stopping.load(Relaxed),
-            is_restarting: node.lifecycle.is_restarting.load(Relaxed),
-            min_replicas_to_write: node.durability.replication.min_replicas_to_write.load(Relaxed),
-            replication_lag_bytes: node.durability.replication.lag_bytes(),
-            replicates_synchronously: node.durability.replication.is_synchronous(),
-            disk_error: node.durability.log().and_then(LogQueue::error),
-            disk_space: node.durability.persistence.as_ref().map(|it| {
-                let usage = it.snapshots.lock().usage;
-                DiskSpace { free_bytes: usage.available_bytes, total_bytes: usage.capacity_bytes }
-            }),
-            stale_replicas: node.slots.stale_replicas.by_term(),
-            synced_position: node.durability.log().map_or(0, LogQueue::synced),
-            settings: settings::compared_values(node),
-            has_unsynced_topology: node
-                .durability
-                .persistence
-                .as_ref()
-                .is_some_and(|it| it.has_unsynced_topology()),
-            is_loading: node.lifecycle.is_loading()
-                || !node.lifecycle.has_opened_ports.load(Relaxed),
-            mode_switch: node.migration.mode_switch.report.lock().clone(),
-            hidden_databases: node.stats.hidden_databases.lock().clone(),
-            compression: node.memory.compression.heartbeat_stats(),
-            spill: memory::spill::heartbeat_stats(&node.memory),
-            unreachable: node.network.unreachable.ids(&node.topology.view()),
-            unix_ms: Some(clock::unix_millis()),
-            certificate_expires_at_s: node.network.tls.expires_at_s(),
-            health: *node.lifecycle.health.report.lock(),
-            is_full: database_sizes::is_full(&node.memory, &databases),
-            databases,
-            sharding_refusals: node.stats.sharding_refusals.recent(clock::boot_millis()),
-            split_transactions: stats::get(&node.stats.split_transactions),
-            oom_errors: node.stats.refusals.recent("OOM", clock::boot_millis()),
-        };
-        ToNameNode::Heartbeat { sequence, version, load }
-    }
-
     /// Applies a configuration on the thread for work that locks slots.
     fn configure(&self, config: Config) -> PendingConfig {
         let node = Arc::clone(self.node);
@@ -540,7 +487,11 @@ impl ControlLink<'_> {
     }
 
     /// Carries out a message other than a configuration.
-    fn handle_message(&self, message: ToNode) -> Result<(), DisconnectReason> {
+    fn handle_message(
+        &self,
+        message: ToNode,
+        heartbeats: &mut Heartbeats,
+    ) -> Result<(), DisconnectReason> {
         match message {
             ToNode::Migrate(order) => source::start(self.node, order),
             ToNode::Leaving { refused: Some(reason), .. } => {
@@ -571,7 +522,15 @@ impl ControlLink<'_> {
             ToNode::Changed { number, refused } => {
                 self.node.network.config_changes.answer(number, refused)
             }
-            ToNode::Grant { sequence: 1.., problem, suspects, unavailable, database_to_shard } => {
+            ToNode::Grant {
+                sequence: sequence @ 1..,
+                problem,
+                suspects,
+                unavailable,
+                database_to_shard,
+                fenced,
+            } => {
+                heartbeats.answered(self.node, sequence, fenced);
                 *self.node.lifecycle.health.verdict.lock() = problem;
                 self.node.network.unreachable.set_suspects(suspects);
                 *self.node.network.unavailable.lock() = Some(unavailable);

@@ -15,6 +15,7 @@ use crate::memory::access_reports::AccessReporter;
 use crate::memory::analysis::AnalysisDriver;
 use crate::memory::database_sizes;
 use crate::memory::largest_keys::LargestKeyScanner;
+use crate::memory::totals::OwnedSlotTotals;
 use crate::node::Node;
 use crate::pubsub::broker::tracking::TrackingLimits;
 use crate::reconfiguration::stale_replicas;
@@ -121,6 +122,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             measured_at = now;
             let activity = activity(&node);
             if last_activity.replace(activity) != Some(activity)
+                || node.durability.protection.may_shrink()
                 || round % IDLE_ROUNDS_PER_MEASUREMENT == 0
             {
                 measure(&node);
@@ -257,7 +259,11 @@ fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, 
 }
 
 fn measure(node: &Node) {
-    let served = node.memory.served();
+    let mut served = OwnedSlotTotals::default();
+    node.durability.protection.scan(node.topology.view().version(), || {
+        served = node.memory.served();
+        served.protected
+    });
     node.stats.used_bytes.store(served.bytes, Relaxed);
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
     let databases = database_sizes::database_loads(&node.memory);

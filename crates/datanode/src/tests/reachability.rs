@@ -67,8 +67,13 @@ async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
         }
     };
     tokio::time::timeout(TIMEOUT, lost).await.expect("it finds out");
-    let reason =
-        member.node.network.unreachable.reason(&owner.node.topology.me()).expect("a reason");
+    let reason = member
+        .node
+        .network
+        .unreachable
+        .outage(&owner.node.topology.me())
+        .expect("an outage")
+        .reason;
     assert!(reason.contains("no connection from") && reason.contains("refused"), "{reason}");
 
     crate::server::handshake::listen(&owner.node, tcp::listen(&peer).expect("the same port"));

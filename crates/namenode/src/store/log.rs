@@ -12,7 +12,7 @@ use annulet_ring::Generation;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT, MetaStore, StoreError, StoreService};
+use super::{MetaStore, READABLE_FORMATS, StoreError, StoreService};
 use crate::publisher::json;
 
 /// Identifies the state that a log leads to, so that a stand-by need not read the log.
@@ -142,7 +142,7 @@ pub(super) fn parse_head<T: DeserializeOwned>(
 ) -> Result<T, StoreError> {
     let malformed = |error| corrupt(format!("the head is malformed: {error}"));
     let head: serde_json::Value = serde_json::from_slice(bytes).map_err(malformed)?;
-    match head["format"].as_u64().filter(|&it| it != u64::from(FORMAT)) {
+    match head["format"].as_u64().filter(|it| !READABLE_FORMATS.contains(it)) {
         Some(found) => {
             Err(StoreError::UnknownFormat { location: format!("the state in {service}"), found })
         }

@@ -17,7 +17,7 @@ use redb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{FORMAT, MetaStore, StoreError, StoreService};
+use super::{FORMAT, MetaStore, READABLE_FORMATS, StoreError, StoreService};
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "namenode.redb";
@@ -136,7 +136,7 @@ impl RedbStore {
             || StoreError::Corrupt { path: path.clone(), reason: "it has no identity".to_owned() };
         // First, since another format may have other tables.
         let found: u64 = value(&path, &meta, "format")?.ok_or_else(missing)?;
-        if found != u64::from(FORMAT) {
+        if !READABLE_FORMATS.contains(&found) {
             return Err(StoreError::UnknownFormat { location: path.display().to_string(), found });
         }
         let open = |error: TableError| failed(error.into());

@@ -15,8 +15,9 @@ use super::durability::Rollback;
 use crate::disk::{DiskContent, SlotReset};
 use crate::world::{SimCluster, host_name};
 
-/// Whether a slot was allowed to become empty. Without replicas it was, if a fault has affected its owner. With replicas,
-/// every node with a copy must have crashed, or been given up by `FORGET`. With data directories it never was. A fork excuses it in any case.
+/// Whether a slot was allowed to become empty. Every node with a copy must have crashed, or been given up by `FORGET`. Without replicas
+/// it is also enough that the slot had no key which the eviction policy keeps (R33), or that the NameNode's store was restored from a
+/// backup. With data directories it was never allowed. A fork excuses it in any case.
 fn is_excused(world: &SimCluster, content: &DiskContent, reset: &SlotReset) -> bool {
     let has_crashed =
         |node: &NodeRef| world.crashed.borrow().get(node).is_some_and(|at| *at <= reset.at);
@@ -24,7 +25,7 @@ fn is_excused(world: &SimCluster, content: &DiskContent, reset: &SlotReset) -> b
     match reset.holders.as_slice() {
         _ if content.forks.get(&reset.slot).is_some_and(|at| *at <= reset.at) => true,
         _ if world.persistence.is_some() => false,
-        [owner] if reset.replicas == 0 => world.hit.borrow().contains(&host_name(owner)),
+        [_] if reset.replicas == 0 && (!reset.had_kept_keys || content.has_restored_backup) => true,
         holders => holders.iter().all(|node| has_crashed(node) || is_forgotten(node)),
     }
 }
@@ -119,6 +120,18 @@ impl ExcusedLosses {
             && !content.forks.contains_key(&slot)
             && content.life(slot, epoch) != content.present(slot).map(|it| it.began)
     }
+}
+
+/// Asks the owners of the slots that have just become empty what they hold. They cannot have heard of the reset yet.
+pub(super) fn examine_resets(world: &SimCluster, examined: &mut usize) {
+    let processes = world.processes.borrow();
+    let mut content = world.disk.content();
+    for reset in content.resets.iter_mut().skip(*examined) {
+        let mut running = processes.values().filter_map(|it| it.inspector.as_ref());
+        let owner = running.find(|it| it.me().as_ref() == reset.holders.first());
+        reset.had_kept_keys = owner.is_some_and(|it| it.has_kept_keys(reset.slot));
+    }
+    *examined = content.resets.len();
 }
 
 /// Reports the slots that became empty without an excuse.

@@ -8,7 +8,7 @@ use annulet_datanode::sim_hooks::ExecutedCommand;
 use annulet_ring::{Epoch, Incarnation, NodeRef, Slot};
 
 use super::Violations;
-use crate::world::SimCluster;
+use crate::world::{SimCluster, host_name};
 
 /// Periods with beginning and end.
 type TimeRanges = Vec<(Duration, Option<Duration>)>;
@@ -60,7 +60,7 @@ impl OwnershipChecker {
         }
     }
 
-    /// Checks I1 and R5 for a command that ran.
+    /// Checks I1, R5 and R15 for a command that ran.
     pub(super) fn ran(
         &mut self,
         world: &SimCluster,
@@ -77,6 +77,15 @@ impl OwnershipChecker {
                 ran.node,
                 ran.epoch,
                 decided.map(|decided| &decided.owner)
+            ));
+        }
+        // An operator may forget a node that other nodes still reach, and a restored store knows nothing of the leases.
+        let is_guarded =
+            !content.was_replaced() && !world.forgotten.borrow().contains(&host_name(&ran.node));
+        if is_guarded && ran.write && content.is_reset_after(ran.slot, ran.epoch) {
+            violations.add(format!(
+                "R15: at {:?} {} writes to slot {} at epoch {}, although the slot has started again elsewhere",
+                ran.at, ran.node, ran.slot, ran.epoch
             ));
         }
         let server = (ran.process, ran.node.inc);

@@ -53,6 +53,7 @@ impl RunPlan {
                 false => 0,
             };
         }
+        self.is_pure_cache = self.memory.is_none() && seed.is_multiple_of(2);
         if random.percent(CLOCKS_PERCENT)
             && self.single_fault.is_none()
             && options.faults.contains(&FaultKind::Clock)

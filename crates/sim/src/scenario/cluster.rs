@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::DurableState;
 use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
+use annulet_cluster::protection::ProtectedSlots;
 use annulet_ring::{SLOT_COUNT, Slot};
 use serde_json::Value as Json;
 
@@ -95,6 +96,7 @@ impl ClusterBuilder {
             spills: false,
             compresses: false,
             has_near_cache: false,
+            is_pure_cache: false,
             switches_modes: false,
             memory: None,
             zones: Vec::new(),
@@ -214,6 +216,14 @@ fn stored<T>(read: impl FnOnce(&DurableState) -> T) -> T {
 /// Returns the DataNodes that the NameNode counts as members.
 pub(super) fn members() -> Vec<Node> {
     stored(|it| it.members.values().map(|member| Node::of(&member.info.node)).collect())
+}
+
+/// Waits until the NameNode knows that no member has a key which the eviction policy keeps.
+#[track_caller]
+pub(super) fn wait_until_unprotected() {
+    wait_until("no slot is protected", || {
+        stored(|it| it.members.values().all(|it| it.protected == ProtectedSlots::NONE))
+    });
 }
 
 /// Returns the owner of each slot.

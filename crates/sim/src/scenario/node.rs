@@ -235,7 +235,6 @@ impl Node {
     /// Pauses the process, as SIGSTOP does.
     pub(super) fn pause(self) {
         tracing::warn!(node = self.name(), "the scenario pauses a process");
-        self.excuse_losses();
         sim::pause(self.host());
     }
 
@@ -271,13 +270,14 @@ impl Node {
 
     /// Drops all packets between this host and all other nodes, until [`cluster::heal`]. Clients still reach it.
     pub(super) fn isolate(self) {
-        self.excuse_losses();
         Self::all().filter(|other| *other != self).for_each(|other| self.partition_from(other));
     }
 
-    /// Tells the checkers that this node may be declared dead, and that its slots without replicas may then become empty.
-    fn excuse_losses(self) {
-        runner::with(|it| it.world.hit.borrow_mut().insert(self.name()));
+    /// Gives this node up, as `annulet forget` does.
+    #[track_caller]
+    pub(super) fn forget(self) {
+        runner::with(|it| it.world.forgotten.borrow_mut().insert(self.name()));
+        NAMENODE.call(["FORGET", &self.id()]).succeeds();
     }
 
     /// Makes the disk of a DataNode hang for some time from now on.

@@ -27,6 +27,7 @@ mod restart;
 mod scan;
 mod scripts;
 mod short_outage;
+mod silence;
 mod tracking;
 mod transactions;
 mod wait;

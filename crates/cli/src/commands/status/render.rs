@@ -203,6 +203,12 @@ fn describe_loss(loss: &NodeLoss) -> String {
     let keys =
         loss.keys.map_or("all keys".to_owned(), |keys| format!("about {}", count(keys, "key")));
     let slots = count(loss.slots as u64, "slot");
+    if loss.is_awaited {
+        return format!(
+            "{keys} in {slots} of the silent node {} were given up {ago} ago",
+            loss.node
+        );
+    }
     let mut text = format!("{} died {ago} ago", loss.node);
     if loss.slots > 0 {
         text += &format!(" with {keys} in {slots}");

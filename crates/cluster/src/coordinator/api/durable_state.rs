@@ -7,6 +7,7 @@ use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, Slot
 use serde::{Deserialize, Serialize};
 
 use crate::message::{AttemptId, ClusterId, MemberInfo, SlotsConfig};
+use crate::protection::ProtectedSlots;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
@@ -82,6 +83,16 @@ pub struct StoredMember {
     /// A position up to which the node has synced its log.
     #[serde(default)]
     pub synced_position: u64,
+    /// The node's slots that may hold keys which the eviction policy keeps.
+    #[serde(default)]
+    pub protected: ProtectedSlots,
+}
+
+impl StoredMember {
+    /// Creates the record of a node about which only its published data is known.
+    pub fn new(info: MemberInfo) -> Self {
+        Self { info, stay: false, synced_position: 0, protected: ProtectedSlots::ALL }
+    }
 }
 
 /// An incarnation that may not become a member again.

@@ -59,6 +59,11 @@ pub enum Event {
         /// The link.
         link: LinkId,
     },
+    /// A control link has broken without an orderly close by the node, which a firewall can cause. [`Event::LinkLost`] follows.
+    LinkReset {
+        /// The link.
+        link: LinkId,
+    },
     /// A probe has ended.
     ProbeAnswered {
         /// The probe.

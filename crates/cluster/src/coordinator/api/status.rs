@@ -152,6 +152,9 @@ pub struct NodeLoss {
     /// Whether the cluster had async replicas at that time, which may have lacked the node's latest writes.
     #[serde(default)]
     pub had_async_replicas: bool,
+    /// Whether the node has stayed a member, because its other slots have keys that the eviction policy keeps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_awaited: bool,
 }
 
 impl NodeLoss {

@@ -1,5 +1,5 @@
 //! Failover: promotes the replicas of a failed member. The member is declared dead unless it has the last copy of a replicated slot,
-//! or of any slot if it has a data directory.
+//! of any slot if it has a data directory, or of a slot that [may not be given up](super::sole_copies).
 //!
 //! Silence does not prove that a copy is gone, and neither does a refused connection, which a firewall can cause. An owner and its
 //! replica that are cut off together go on acknowledging writes. So such slots wait until a copy returns, every holder has restarted
@@ -9,8 +9,9 @@ use annulet_ring::{NodeId, NodeRef, SLOT_COUNT, SlotSet, without_crashed};
 
 use super::absence::{begin_absence, end_absence};
 use super::restored_copies::{inherit_copies, promote_stale_copies};
+use super::sole_copies::{ProcessState, process_state, slots_to_give_up};
 use crate::coordinator::api::{DepartedNode, Effect, SlotRecord};
-use crate::coordinator::members::node_losses::record_death;
+use crate::coordinator::members::node_losses::record_loss;
 use crate::coordinator::state::{Leader, Member};
 use crate::message::Registration;
 use crate::mutant::{self, Mutant};
@@ -28,13 +29,22 @@ pub(crate) fn handle_failure(leader: &mut Leader<'_>, now_ms: u64, id: &NodeId, 
     let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
     let is_silent = member.health_check.as_ref().is_some_and(|check| !check.has_proof());
     let may_return = member.info.is_persistent || leader.cluster.policy().replicas > 0;
+    let process = process_state(leader.cluster, now_ms, member);
+    if !may_return && process == ProcessState::Undecided {
+        return;
+    }
     if member.failure_checked_ms.is_none() {
         begin_absence(leader, id);
     }
     fail_over(leader, &node, suspected_ms, |_| true);
-    let awaited = leader.cluster.slots.slots_where(|record| {
-        (may_return || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)
-    });
+    let slots = &leader.cluster.slots;
+    let mut awaited = slots.slots_where(|record| record.holders().any(|it| *it == node));
+    let is_sole_copy = |slot: &_| !may_return && slots.get(*slot).replicas.is_empty();
+    let mut lost: SlotSet = awaited.iter().filter(is_sole_copy).collect();
+    if process != ProcessState::Gone {
+        lost = slots_to_give_up(leader.cluster, now_ms, id, &lost);
+    }
+    awaited.difference_with(&lost);
     if awaited.is_empty() {
         if is_silent {
             leader.cluster.observed.relapses.add(now_ms, &node);
@@ -53,6 +63,12 @@ pub(crate) fn handle_failure(leader: &mut Leader<'_>, now_ms: u64, id: &NodeId, 
             awaited.len()
         ));
         leader.abort_migrations_of(&node);
+    }
+    if let Some(member) = leader.cluster.members.get(id).filter(|_| !lost.is_empty()).cloned() {
+        let text = format!("{node}: still silent; {} of its slots wait on", awaited.len());
+        record_loss(leader.cluster, text, &member, &lost, 0);
+        leader.abort_where(|batch| batch.slots.intersects(&lost));
+        assign_to_successors(leader, &lost);
     }
 }
 
@@ -196,7 +212,7 @@ fn declare_dead(leader: &mut Leader<'_>, id: &NodeId, reason: &str, accepts_stal
         promote_stale_copies(leader, &mut lost, None);
     }
     let text = format!("{node}: dead: {reason}");
-    record_death(leader.cluster, text, &member, &lost, last_copies - lost.len());
+    record_loss(leader.cluster, text, &member, &lost, last_copies - lost.len());
     assign_to_successors(leader, &lost);
     last_copies
 }
@@ -224,7 +240,7 @@ pub(crate) fn remove_predecessor(leader: &mut Leader<'_>, registration: &Registr
         true => {
             leader.cluster.log_info(format!("{old}: restarted, with {inherited} slots on its disk"))
         }
-        false => record_death(leader.cluster, text, &member, &slots, last_copies - slots.len()),
+        false => record_loss(leader.cluster, text, &member, &slots, last_copies - slots.len()),
     }
     for slot in slots.iter() {
         leader.assign_empty(slot, Some(registration.node.clone()));

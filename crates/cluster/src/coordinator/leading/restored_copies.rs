@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::join::activate;
-use crate::coordinator::api::{Decision, SlotRecord, StoredMember};
+use crate::coordinator::api::{Decision, SlotRecord};
 use crate::coordinator::state::{Cluster, Leader, Member};
 use crate::message::{CopyVersion, Registration, ToNode};
 
@@ -103,10 +103,7 @@ pub(super) fn store_synced_positions(leader: &mut Leader<'_>, now_ms: u64) {
     let mut decisions = Vec::new();
     for member in leader.cluster.members.values_mut().filter(|it| is_ahead(it)) {
         member.stored_position = member.synced_position;
-        let info = member.info.clone();
-        let stay = member.stay;
-        let synced_position = member.synced_position;
-        decisions.push(Decision::MemberPut(StoredMember { info, stay, synced_position }));
+        decisions.push(Decision::MemberPut(member.stored()));
     }
     decisions.into_iter().for_each(|decision| leader.cluster.persist(decision));
 }

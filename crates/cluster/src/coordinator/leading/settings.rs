@@ -20,7 +20,12 @@ pub(crate) fn change_settings(
         .collect();
     let before = leader.cluster.policy();
     settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
+    let affects_protection =
+        settings.keys().any(|name| name.ends_with("maxmemory-policy") || name == "replicas");
     leader.cluster.settings.set(settings, leader.cluster.version + 1)?;
+    if affects_protection {
+        leader.cluster.protect_all();
+    }
     leader.cluster.publish_settings();
     // Each new address of a client changes that setting, which is no news to an operator.
     if text != [SENTINEL_CLIENTS] {

@@ -301,6 +301,8 @@ pub(crate) fn keep_hidden_keys_of_closed_database(cluster: &mut Cluster) {
 /// Changes one setting, and stores and publishes all settings.
 fn store_setting(cluster: &mut Cluster, name: &str, value: impl std::fmt::Display) {
     cluster.settings.set_reserved(name, value, cluster.version + 1);
+    // A switch moves keys to other slots, and puts them under the other eviction policy.
+    cluster.protect_all();
     cluster.publish_settings();
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use annulet_ring::{NodeId, NodeRef};
 
 use crate::coordinator::api::{Effect, GRACE_MS, LinkId, ProbeId, ProbeOutcome, host_of};
-use crate::coordinator::state::{Cluster, HealthCheck};
+use crate::coordinator::state::{Cluster, HealthCheck, Member};
 use crate::policy::ReplicationMode;
 
 /// A linked member without a heartbeat for this long is suspected, or earlier with a short node timeout.
@@ -50,10 +50,14 @@ pub(crate) fn lose_link(
     detector: &mut FailureDetector,
     now_ms: u64,
     link: LinkId,
+    is_orderly: bool,
 ) {
     cluster.takeovers.retain(|_, takeover| takeover.link != link);
     let Some(id) = cluster.links.remove(&link) else { return };
+    let silence_ms = silence_ms(cluster);
     let Some(member) = cluster.members.get_mut(&id) else { return };
+    member.has_closed_link =
+        is_orderly && !member.load.is_reconnecting && member.is_connected(now_ms, silence_ms);
     member.link = None;
     member.trusted_until_ms = member.trusted_until_ms.max(now_ms);
     let node = member.node().clone();
@@ -111,6 +115,9 @@ pub(crate) fn suspect(cluster: &mut Cluster, detector: &mut FailureDetector, now
             due.push((member.info.addresses.peer.clone(), member.node().clone()));
         }
     }
+    let is_fenced = |it: &&Member| it.health_check.as_ref().is_some_and(|it| it.is_fencing);
+    let fenced = cluster.members.values().filter(is_fenced).map(Member::node);
+    cluster.observed.fenced = fenced.cloned().collect();
     for node in suspects {
         cluster.log_info(format!("{node}: no heartbeat; probing it"));
     }
@@ -189,7 +196,7 @@ pub(crate) fn probe_failed(
     }
 }
 
-/// Handles a probe that a suspected member has answered.
+/// Handles a sign of life of a suspected member: it has answered a probe, or has asked another member for its lease.
 pub(crate) fn clear_suspicion(cluster: &mut Cluster, now_ms: u64, node: &NodeRef) {
     let member = cluster.members.get_mut(&node.id).filter(|member| member.node() == node);
     let Some(member) = member else { return };
@@ -197,9 +204,10 @@ pub(crate) fn clear_suspicion(cluster: &mut Cluster, now_ms: u64, node: &NodeRef
         return;
     }
     member.answered_ms = Some(now_ms);
+    member.has_closed_link = false;
     member.trusted_until_ms = now_ms + RECHECK_MS;
     if !std::mem::replace(&mut member.answers_only_probes, true) {
-        cluster.log_info(format!("{node}: answers probes, but has no control link"));
+        cluster.log_info(format!("{node}: runs, but has no control link"));
     }
 }
 

@@ -6,6 +6,7 @@ use super::health::{is_healthy, record_stall};
 use super::key_counts::record_database_counts;
 use super::large_databases::database_to_shard;
 use super::links::SUSPECTS_MAX;
+use super::protection::{record_protection, record_renewals};
 use crate::coordinator::state::{Cluster, Member};
 use crate::message::{Load, ToNode};
 use crate::settings::SENTINEL_CLIENTS;
@@ -23,6 +24,9 @@ pub(crate) fn record_heartbeat(
 ) {
     record_stall(cluster, now_ms, &node.id, load.health);
     record_database_counts(cluster, node, &load);
+    record_protection(cluster, &node.id, load.protection);
+    record_renewals(cluster, now_ms, &load.renewals);
+    let known_members = cluster.members.len();
     cluster
         .observed
         .database_sizes
@@ -42,6 +46,7 @@ pub(crate) fn record_heartbeat(
         member.restored.retain(|&slot, _| !kept.contains(slot) || is_kept(slot));
     }
     member.acknowledged = version;
+    member.known_members = known_members;
     member.synced_position = member.synced_position.max(load.synced_position);
     member.load = load;
     member.has_reported_load = true;
@@ -94,5 +99,6 @@ pub(crate) fn grant(cluster: &Cluster, id: &NodeId, sequence: u64) -> ToNode {
         false => Vec::new(),
     };
     let database_to_shard = member.and_then(|it| database_to_shard(cluster, it));
-    ToNode::Grant { sequence, problem, suspects, unavailable, database_to_shard }
+    let fenced = cluster.observed.fenced.clone();
+    ToNode::Grant { sequence, problem, suspects, unavailable, database_to_shard, fenced }
 }

@@ -11,11 +11,11 @@ const LOSSES_MAX: usize = 10;
 /// How long the status shows a loss, in seconds.
 const LOSS_SHOWN_S: u64 = 24 * 60 * 60;
 
-/// Records the death of a member that had the last copy of the slots `lost`. Logs `text` as a warning.
+/// Records that a member has died or failed, and that the slots `lost` start again empty. Logs `text` as a warning.
 /// `stale_slots` is the number of further slots that went back to an older copy.
 ///
 /// Must be called before the lost slots are reassigned, because that resets their key counts.
-pub(crate) fn record_death(
+pub(crate) fn record_loss(
     cluster: &mut Cluster,
     text: String,
     member: &Member,
@@ -42,7 +42,9 @@ pub(crate) fn record_death(
         (_, 0) => cluster.log_warning(emptied),
         _ => cluster.log_warning(format!("{emptied}; about {keys} keys are lost")),
     }
+    let is_awaited = cluster.members.contains_key(&member.node().id);
     let loss = NodeLoss {
+        is_awaited,
         node: member.node().id.to_string(),
         seconds_ago: 0,
         slots,
@@ -54,7 +56,7 @@ pub(crate) fn record_death(
     let LossHistory { latest, totals } = &mut cluster.observed.losses;
     latest.push_front(LossRecord { at_ms: cluster.last_tick_ms, loss });
     latest.truncate(LOSSES_MAX);
-    totals.dead_nodes += 1;
+    totals.dead_nodes += u64::from(!is_awaited);
     totals.lost_slots += (slots + stale_slots) as u64;
     totals.lost_keys = totals.lost_keys.saturating_add(keys);
 }

@@ -10,6 +10,7 @@ use crate::coordinator::state::{
 };
 use crate::message::{AbortCause, AttemptId, MigrationKind, SlotsAtEpoch};
 use crate::mutant::{self, Mutant};
+use crate::protection::ProtectedSlots;
 
 /// The pause after an aborted switchover of a restarting node, in milliseconds. Its whole handover has only a few seconds.
 const HANDOVER_BACKOFF_MS: u64 = 50;
@@ -58,6 +59,9 @@ pub(crate) fn commit(
         // The import has replaced these copies from disk.
         batch.slots.iter().for_each(|slot| _ = member.restored.remove(&slot));
     }
+    let of_source = leader.cluster.members.get(&sender.id).map(|it| it.protection.slots);
+    let passed_on = batch.slots.iter().map(|it| of_source.unwrap_or_default().passed_on_with(it));
+    leader.cluster.protect(&target.id, passed_on.fold(ProtectedSlots::NONE, ProtectedSlots::union));
     let trimmer = Trimmer::new(leader);
     for slot in batch.slots.iter() {
         let mut record = leader.cluster.slots.get(slot).clone();

@@ -179,7 +179,7 @@ fn insert_reported_member(
             cluster.then(Effect::CloseLink(link));
         }
     }
-    let stored = StoredMember { info: info.clone(), stay: false, synced_position: 0 };
+    let stored = StoredMember::new(info.clone());
     cluster.members.insert(info.node.id.clone(), Member::new(stored, trusted_until_ms));
 }
 

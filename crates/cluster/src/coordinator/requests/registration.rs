@@ -1,7 +1,5 @@
 //! Registration of nodes: new ones, ones that reconnect, and new processes that replace an old one.
 
-use std::net::IpAddr;
-
 use annulet_ring::{NodeId, NodeRef, is_name, parse_name};
 
 use super::refusals::RecentRefusals;
@@ -27,7 +25,7 @@ use crate::coordinator::recovery::{Recovery, halt_refusal, pause_reason};
 use crate::coordinator::state::{
     BootstrapState, Cluster, HaltCause, HealthCheck, IdTakeover, Member, Phase,
 };
-use crate::message::{MemberInfo, MemberState, Refusal, Registration, ToNode};
+use crate::message::{MemberInfo, MemberState, Refusal, Registration, ToNode, is_loopback};
 
 /// Higher epochs in a registration are not valid: there would be too few left above them.
 const EPOCH_REPORTED_MAX: u64 = 1 << 62;
@@ -179,7 +177,7 @@ impl Registrar<'_> {
         self.cluster.put_member(&info, false);
         inherit_absence(self.cluster, &info.node.id);
         self.cluster.log_info(format!("{}: joins at {}", info.node, info.addresses.client));
-        let member = Member::new(StoredMember { info, stay: false, synced_position: 0 }, now_ms);
+        let member = Member { joined_ms: now_ms, ..Member::new(StoredMember::new(info), now_ms) };
         self.cluster.members.insert(registration.node.id.clone(), member);
         self.attach(now_ms, link, registration);
         if let Some(leader) = &mut self.phase.leader(self.cluster) {
@@ -240,13 +238,17 @@ impl Registrar<'_> {
         }
         self.cluster.bootstrap.start(now_ms + self.cluster.options.bootstrap_ms);
         self.recovery.obeyed |= !self.phase.is_rebuilding();
+        let known_members = self.cluster.members.len();
         let Some(member) = self.cluster.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
+        member.known_members = known_members;
         member.clock.record(now_ms, registration.unix_ms);
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);
         member.local_ip.clone_from(&registration.local_ip);
         member.acknowledged = 0;
+        // Until its first heartbeat, the node may close the link without a word.
+        member.load.is_reconnecting = true;
         member.health_check = None;
         member.answers_only_probes = false;
         member.failure_checked_ms = None;
@@ -415,13 +417,6 @@ fn member_beyond_loopback<'a>(cluster: &'a Cluster, peer: &str) -> Option<&'a st
     let addresses = cluster.members.values().map(|member| member.info.addresses.peer.as_str());
     let mut beyond = addresses.filter(|address| is_loopback(address) == Some(false));
     beyond.next().filter(|_| is_loopback(peer) == Some(true))
-}
-
-/// Whether `host:port` is a loopback address; `None` for a name that would have to be resolved.
-fn is_loopback(address: &str) -> Option<bool> {
-    let (host, _) = address.rsplit_once(':')?;
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    if host == "localhost" { Some(true) } else { Some(ip.ok()?.to_canonical().is_loopback()) }
 }
 
 fn is_host_and_port(address: &str) -> bool {

@@ -14,6 +14,7 @@ use crate::coordinator::api::{
 };
 use crate::message::{ClusterId, Config, MemberInfo, MemberState, MemberUpdate, ToNode};
 use crate::policy::ClusterPolicy;
+use crate::protection::ProtectedSlots;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
@@ -93,7 +94,13 @@ impl Cluster {
     pub(crate) fn new(stored: DurableState, options: Options, instance: u64, now_ms: u64) -> Self {
         let is_new = stored.store_state == StoreState::Current
             && stored.slots.iter().all(|it| it.epoch == Epoch::default());
-        let member = |(id, stored)| (id, Member::new(stored, now_ms + GRACE_MS));
+        let known_members = stored.members.len();
+        let version = stored.version;
+        let member = |(id, stored)| {
+            let mut member = Member { known_members, ..Member::new(stored, now_ms + GRACE_MS) };
+            member.protection.version = version;
+            (id, member)
+        };
         let absence = |(id, absence)| (id, TimedAbsence { absence, since_ms: now_ms });
         Self {
             options: Options {
@@ -275,12 +282,33 @@ impl Cluster {
     pub(crate) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
         self.output.changed_members.insert(info.node.id.clone());
         let member = self.members.get(&info.node.id).filter(|member| *member.node() == info.node);
-        let synced_position = member.map_or(0, |member| member.stored_position);
-        self.persist(Decision::MemberPut(StoredMember {
-            info: info.clone(),
-            stay,
-            synced_position,
-        }));
+        let known = member.map_or_else(|| StoredMember::new(info.clone()), Member::stored);
+        self.persist(Decision::MemberPut(StoredMember { info: info.clone(), stay, ..known }));
+    }
+
+    /// Stores the present record of a member, of which only a part that is not published has changed.
+    pub(crate) fn store_member(&mut self, id: &NodeId) {
+        if let Some(stored) = self.members.get(id).map(Member::stored) {
+            self.persist(Decision::MemberPut(stored));
+        }
+    }
+
+    /// Protects slots of a member that has not examined their keys yet, because the present step gives it the keys or changes their policy.
+    pub(crate) fn protect(&mut self, id: &NodeId, slots: ProtectedSlots) {
+        let member = self.members.get_mut(id).filter(|_| slots != ProtectedSlots::NONE);
+        let Some(known) = member.map(|it| &mut it.protection) else { return };
+        known.version = self.version + 1;
+        if !known.slots.includes(slots) {
+            known.slots = known.slots.union(slots);
+            self.store_member(id);
+        }
+    }
+
+    /// Protects all slots of all members, because the present step may change which keys can be evicted.
+    pub(crate) fn protect_all(&mut self) {
+        for id in Vec::from_iter(self.members.keys().cloned()) {
+            self.protect(&id, ProtectedSlots::ALL);
+        }
     }
 
     /// Removes a member for good and keeps its incarnation from returning.

@@ -10,6 +10,7 @@ use super::plan::{Plan, PlanRequests};
 use crate::coordinator::api::{Decision, SlotRecord};
 use crate::message::AttemptId;
 use crate::mutant::{self, Mutant};
+use crate::protection::ProtectedSlots;
 use crate::timeline::Timeline;
 
 /// The state that only a leading NameNode has. It is not stored.
@@ -169,6 +170,7 @@ impl<'a> Leader<'a> {
     /// Makes an in-sync replica the owner of a slot. The former owner's copy is void.
     pub(crate) fn promote(&mut self, slot: Slot, replica: NodeRef) {
         self.begin_timeline();
+        self.cluster.protect(&replica.id, ProtectedSlots::ALL);
         self.invalidate_plan();
         let epoch = self.next_epoch(slot);
         let mut record = self.cluster.slots.get(slot).clone();

@@ -10,6 +10,7 @@ use crate::coordinator::api::{
     LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, StoredMember,
 };
 use crate::message::{CopyVersion, HealthProblem, Load, MemberInfo, MemberState, Registration};
+use crate::protection::ProtectionReport;
 
 /// An answer to a probe shows for this many milliseconds that a process runs. A member without a control link is probed every second.
 const ANSWER_AGE_MS_MAX: u64 = 3_000;
@@ -36,6 +37,14 @@ pub(crate) struct Member {
     /// Whether the node stays a member without slots after a drain.
     pub(crate) stay: bool,
     pub(crate) link: Option<LinkId>,
+    /// Whether the node has closed its latest link between two heartbeats without announcing that, and has shown no sign of life since.
+    pub(crate) has_closed_link: bool,
+    /// When the node has become a member; 0 if that was before this NameNode started.
+    pub(crate) joined_ms: u64,
+    /// The number of members at the node's latest heartbeat, or else at the start of this NameNode.
+    pub(crate) known_members: usize,
+    /// The node's protected slots, the number of its latest report, and the topology version that a report has to cover to replace them.
+    pub(crate) protection: ProtectionReport,
     /// The release that the node runs; empty until it has registered with this NameNode.
     pub(crate) release: String,
     /// The node's setting `namenode`; empty until it has registered with this NameNode.
@@ -97,6 +106,10 @@ impl Member {
             info: stored.info,
             stay: stored.stay,
             link: None,
+            has_closed_link: false,
+            joined_ms: 0,
+            known_members: usize::MAX,
+            protection: ProtectionReport { slots: stored.protected, ..ProtectionReport::default() },
             release: String::new(),
             namenodes: String::new(),
             local_ip: String::new(),
@@ -126,6 +139,16 @@ impl Member {
             has_kept_copies: false,
             clients_closed_ms: None,
             is_forgotten: false,
+        }
+    }
+
+    /// Returns the durable record of the member.
+    pub(crate) fn stored(&self) -> StoredMember {
+        StoredMember {
+            info: self.info.clone(),
+            stay: self.stay,
+            synced_position: self.stored_position,
+            protected: self.protection.slots,
         }
     }
 
@@ -232,6 +255,8 @@ impl IdTakeover {
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct HealthCheck {
     pub(crate) began_ms: u64,
+    /// Whether the other members are told not to renew the lease of the process.
+    pub(crate) is_fencing: bool,
     failures: u32,
     /// The number of failed probes that are needed if the latest one has found only silence.
     silent_failures_max: u32,
@@ -247,6 +272,7 @@ impl HealthCheck {
         let latest = ProbeOutcome::Silent;
         Self {
             began_ms: now_ms,
+            is_fencing: false,
             failures: 0,
             silent_failures_max: PROBE_FAILURES_MAX,
             latest,

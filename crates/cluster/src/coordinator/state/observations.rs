@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
 
-use annulet_ring::{NodeId, Slot};
+use annulet_ring::{NodeId, NodeRef, Slot};
 
 use super::health::RelapseHistory;
 use crate::coordinator::api::{KeyTotal, LossTotals, NodeLoss};
@@ -18,6 +18,8 @@ pub(crate) struct Observations {
     pub(crate) relapses: RelapseHistory,
     /// The members with the most broken connections at the last tick, the worst first; empty if no connection is broken.
     pub(crate) suspects: Vec<NodeId>,
+    /// The members that were being [fenced](crate::node_lease) at the last tick.
+    pub(crate) fenced: Vec<NodeRef>,
     /// Set after a member has reported another `maxmemory`: when the weights follow.
     pub(crate) maxmemory_due_ms: Option<u64>,
     /// The distance of this NameNode's wall clock from its boot clock, in milliseconds.

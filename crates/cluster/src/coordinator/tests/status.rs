@@ -158,6 +158,7 @@ fn the_list_of_nodes_shows_load_and_age() {
             suspects: Vec::new(),
             unavailable: Vec::new(),
             database_to_shard: None,
+            fenced: Vec::new(),
         })
     );
     let rows = world.coordinator.nodes(world.now_ms + 30);

@@ -189,6 +189,7 @@ fn all_to_node() -> Vec<ToNode> {
             suspects: vec![NodeId::new("b").unwrap()],
             unavailable: vec![NodeId::new("b").unwrap()],
             database_to_shard: Some(1),
+            fenced: vec![NodeRef { id: NodeId::new("c").unwrap(), inc: Incarnation(1) }],
         },
         ToNode::Leaving { refused: Some("the last one".into()), stay: false, evicts_bytes: 0 },
         ToNode::Leaving { refused: None, stay: true, evicts_bytes: 7 },

@@ -57,6 +57,8 @@ pub(crate) enum LinkPurpose {
     /// The owner of a slot uses the connection to renew its lease. A lease is a replica's promise not to take over the slot for a
     /// short time.
     Lease,
+    /// The node that connects asks for its [node lease](annulet_cluster::node_lease), because no NameNode answers it.
+    NodeLease,
     /// The node that connects sends some data and gets it back, to test the network.
     Echo,
 }
@@ -68,6 +70,7 @@ impl LinkPurpose {
             Self::Migration => b"handoff",
             Self::Replication => b"replication",
             Self::Lease => b"lease",
+            Self::NodeLease => b"node-lease",
             Self::Echo => b"echo",
         }
     }
@@ -106,6 +109,7 @@ impl PeerGreeting {
             b"handoff" => LinkPurpose::Migration,
             b"replication" => LinkPurpose::Replication,
             b"lease" => LinkPurpose::Lease,
+            b"node-lease" => LinkPurpose::NodeLease,
             b"echo" => LinkPurpose::Echo,
             _ => return None,
         };

@@ -506,6 +506,13 @@ impl PubSubBroker {
         self.state.lock().invalidate_caches();
     }
 
+    /// Closes all subscribers and tracking clients of this node, because it is cut off from the nodes that have messages for them.
+    pub(crate) fn close_listeners(&self) {
+        let state = self.state.lock();
+        self.close_subscribers(&state);
+        state.tracking.recipients.values().for_each(|it| it.client.close());
+    }
+
     /// Sets the limits, and evicts some keys from a table that exceeds them.
     pub(crate) fn limit_tracking(&self, limits: TrackingLimits) {
         let mut state = self.state.lock();

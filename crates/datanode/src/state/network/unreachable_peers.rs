@@ -144,11 +144,6 @@ impl UnreachablePeers {
         view.members().iter().filter(is_due).cloned().collect()
     }
 
-    /// Returns why a node cannot be reached; `None`: it can, as far as is known.
-    pub(crate) fn reason(&self, node: &NodeRef) -> Option<String> {
-        self.outage(node).map(|it| it.reason)
-    }
-
     /// Returns the outage of a node, or `None` if the node can be reached as far as is known.
     pub(crate) fn outage(&self, node: &NodeRef) -> Option<Outage> {
         self.nodes.lock().get(node).cloned()

@@ -30,7 +30,7 @@ pub(crate) fn member(id: &str) -> StoredMember {
         maxmemory: 1 << 30,
         pid: 9,
     };
-    StoredMember { info, stay: true, synced_position: 7 }
+    StoredMember { stay: true, synced_position: 7, ..StoredMember::new(info) }
 }
 
 pub(crate) fn slots(text: &str, expected: u64, epoch: u64, owner: Option<&str>) -> Decision {

@@ -148,6 +148,8 @@ fn damaged_keys_are_reported() {
 #[test]
 fn the_head_of_format_8_is_read_and_written_as_it_was_recorded() {
     let recorded = r#"{"format":8,"cluster_id":"c","generation":2,"version":3,"first":4,"end":5,"writer":"w"}"#;
-    let head: LogHead = serde_json::from_str(recorded).expect("a head");
+    let corrupt = |reason| panic!("{reason}");
+    let head: LogHead =
+        parse_head(StoreService::Etcd, recorded.as_bytes(), corrupt).expect("a head");
     assert_eq!(serde_json::to_string(&head).expect("JSON"), recorded);
 }

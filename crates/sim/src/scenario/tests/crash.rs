@@ -2,10 +2,11 @@
 
 use super::*;
 
-/// Lets a node fail under load, and checks that other nodes serve its slots, empty, within two seconds.
+/// Lets a node fail under load, and checks that other nodes serve its slots, empty, within `limit`.
 #[track_caller]
-fn assert_slots_are_served_again(fail: fn(Node)) {
-    let [a, victim, c] = cluster::start();
+fn assert_slots_are_served_again(fail: fn(Node), policy: &'static str, limit: Duration) {
+    let [a, victim, c] = cluster::with().setting("maxmemory_policy", policy).start();
+    cluster::wait_until_unprotected();
     let (lost, kept): (Vec<_>, Vec<_>) =
         fill(a, 3000).into_iter().partition(|key| cluster::owner(key) == victim);
     assert!(lost.len() > 800, "{}", lost.len());
@@ -19,7 +20,7 @@ fn assert_slots_are_served_again(fail: fn(Node)) {
     for node in [a, c] {
         keys::set_all(node.connect(), &lost);
     }
-    assert!(now() - failed < Duration::from_secs(2), "served again after {:?}", now() - failed);
+    assert!(now() - failed < limit, "served again after {:?}", now() - failed);
 
     if victim.is_running() {
         victim.kill();
@@ -31,13 +32,13 @@ fn assert_slots_are_served_again(fail: fn(Node)) {
 }
 
 #[test]
-fn keys_of_a_killed_node_are_served_again_within_two_seconds_and_nothing_stale_is_read() {
-    assert_slots_are_served_again(Node::kill);
+fn keys_of_a_killed_node_are_served_again_within_a_second_and_nothing_stale_is_read() {
+    assert_slots_are_served_again(Node::kill, "noeviction", Duration::from_secs(1));
 }
 
 #[test]
-fn keys_of_a_silent_node_are_served_again_within_two_seconds_and_nothing_stale_is_read() {
-    assert_slots_are_served_again(Node::isolate);
+fn cached_keys_of_a_silent_node_are_served_again_within_five_seconds_and_nothing_stale_is_read() {
+    assert_slots_are_served_again(Node::isolate, "allkeys-lru", Duration::from_secs(5));
 }
 
 #[test]
@@ -80,7 +81,8 @@ fn a_node_that_starts_again_at_once_is_a_new_incarnation_and_empty() {
 
 #[test]
 fn a_node_that_stands_still_too_long_is_replaced_and_starts_over_empty_when_it_wakes() {
-    let [a, b, paused] = cluster::start();
+    let [a, b, paused] = cluster::with().setting("maxmemory_policy", "allkeys-lru").start();
+    cluster::wait_until_unprotected();
     let keys = fill(a, 1000);
     let before = incarnation(paused);
     paused.pause();

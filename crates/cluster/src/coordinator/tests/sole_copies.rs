@@ -1,0 +1,114 @@
+//! A member without replicas or a data directory fails: which of its slots start again empty, and when.
+
+use super::*;
+use crate::protection::{ProtectedSlots, ProtectionReport};
+
+const QUEUE: ProtectedSlots = ProtectedSlots::of_database(1);
+
+fn queue_slot() -> Slot {
+    Slot::of_database(1).unwrap()
+}
+
+impl TestCluster {
+    /// Lets all packets to and from a node get lost.
+    fn cut_off(&mut self, name: &str) {
+        let process = self.process(name);
+        (process.running, process.mute) = (false, true);
+    }
+
+    /// Lets a node report its protected slots.
+    fn protect(&mut self, name: &str, slots: ProtectedSlots) {
+        let report = &mut self.process(name).load.protection;
+        (report.number, report.slots) = (report.number + 1, slots);
+        self.run(HEARTBEAT_MS);
+    }
+
+    fn queue_owner(&self) -> &'static str {
+        self.processes.keys().find(|name| self.owned(name).contains(queue_slot())).unwrap()
+    }
+}
+
+#[test]
+fn a_cache_keeps_its_slots_for_four_seconds_and_loses_them_before_commands_time_out() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    world.protect("c", ProtectedSlots::NONE);
+    let owned = world.owned("c");
+    world.cut_off("c");
+    world.run(4200);
+    assert_eq!(world.owned("c"), owned);
+    world.run(750);
+    assert_eq!(world.state("c"), None);
+}
+
+#[test]
+fn only_the_protected_slot_waits_also_after_a_restart_of_the_namenode() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    let owner = world.queue_owner();
+    world.protect(owner, QUEUE);
+    world.cut_off(owner);
+    world.restart_name_node();
+    world.reconnect_all();
+    world.run(30_000);
+    assert_eq!(world.owned(owner), SlotSet::from_iter([queue_slot()]));
+    let totals = world.coordinator.loss_totals();
+    assert_eq!((totals.dead_nodes, totals.lost_slots > 0), (0, true));
+}
+
+#[test]
+fn a_firewall_that_refuses_connections_proves_nothing() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    let owned = world.owned("c");
+    world.process("c").running = false;
+    let link = world.process("c").link.take().unwrap();
+    world.step(Event::LinkReset { link });
+    world.step(Event::LinkLost { link });
+    world.run(30_000);
+    assert_eq!(world.owned("c"), owned);
+}
+
+#[test]
+fn a_link_that_is_closed_for_a_reconnection_proves_nothing() {
+    let mut world = TestCluster::of(&["a", "b", "c", "d"]);
+    let owned = world.owned("c");
+    world.process("c").load.is_reconnecting = true;
+    world.run(HEARTBEAT_MS);
+    for name in ["c", "d"] {
+        world.cut_off(name);
+        world.disconnect(name);
+    }
+    world.run(30_000);
+    assert_eq!((world.owned("c"), world.state("d")), (owned, None));
+}
+
+#[test]
+fn a_node_that_another_member_reaches_loses_nothing_and_its_report_arrives_that_way() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    let owner = world.queue_owner();
+    let witness = ["a", "b"].into_iter().find(|it| *it != owner).unwrap();
+    world.protect(owner, ProtectedSlots::NONE);
+    let owned = world.owned(owner);
+    let report = ProtectionReport { number: 9, slots: QUEUE, version: u64::MAX };
+    world.process(witness).load.renewals.renewed = vec![(world.node(owner), report)];
+    // Its link is closed and its port is refused, as if the process had ended.
+    world.kill(owner);
+    world.run(9000);
+    assert_eq!(world.owned(owner), owned);
+    world.process(witness).load.renewals.renewed.clear();
+    world.run(9000);
+    assert_eq!(world.owned(owner), SlotSet::from_iter([queue_slot()]));
+}
+
+#[test]
+fn new_members_do_not_outvote_a_majority_that_is_cut_off() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    for name in ["b", "c"] {
+        world.protect(name, ProtectedSlots::NONE);
+    }
+    let owned = world.owned("c");
+    ["b", "c"].into_iter().for_each(|name| world.cut_off(name));
+    world.run(3000);
+    ["d", "e", "f"].into_iter().for_each(|name| world.start(name));
+    ["b", "c"].into_iter().for_each(|name| world.process(name).obedient = false);
+    world.run(30_000);
+    assert_eq!(world.owned("c"), owned);
+}
