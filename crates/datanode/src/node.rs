@@ -52,14 +52,27 @@ pub(crate) struct Node {
     pub(crate) workers: Arc<Workers>,
 }
 
-/// What a node has loaded or opened at its start. The default has no credentials and no files.
-#[derive(Default)]
+/// What a node has loaded or opened at its start.
 pub(crate) struct NodeResources {
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Secret,
     pub(crate) tls: TlsContext,
     pub(crate) acl: Acl,
     pub(crate) data_directory: Option<DataDirectory>,
     pub(crate) spill_store: Option<Box<dyn ValueStore>>,
+}
+
+/// The resources of a node in a test: a fixed secret, no password and no files.
+#[cfg(test)]
+impl Default for NodeResources {
+    fn default() -> Self {
+        Self {
+            secret: Secret::new("the secret of this test").expect("long enough"),
+            tls: TlsContext::default(),
+            acl: Acl::default(),
+            data_directory: None,
+            spill_store: None,
+        }
+    }
 }
 
 impl Node {

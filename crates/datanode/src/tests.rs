@@ -27,6 +27,7 @@ use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotEvent;
 use annulet_commands::Mode;
+use annulet_net::secret::{ClientHandshake, node_identity};
 use annulet_net::tcp;
 use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Slot};
 use annulet_store::MemoryValueStore;
@@ -206,6 +207,13 @@ impl Wire {
     /// Opens a link as another node does.
     async fn link(member: &Member) -> Wire {
         let mut wire = Wire::to(&member.peer).await;
+        let identity = node_identity(Some(&"c".repeat(32)), another().id, another().inc);
+        let mut caller = ClientHandshake::new(member.node.network.secret.clone(), identity);
+        wire.send(&request(&caller.challenge())).await;
+        let nonce = wire.second_word().await;
+        let proof = caller.prove(&[b"CHALLENGE", nonce.as_bytes()]).expect("a nonce");
+        wire.send(&request(&proof.each_ref().map(String::as_str))).await;
+        caller.check(&[b"PROVED", wire.second_word().await.as_bytes()]).expect("the same secret");
         let version = PROTOCOL_VERSION.to_string();
         let hello =
             ["PEER", &version, &"c".repeat(32), "another", &another().inc.to_string(), "link"];
@@ -217,6 +225,14 @@ impl Wire {
 
     async fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).await.expect("a connection");
+    }
+
+    /// Reads a frame of two words, and returns the second one.
+    async fn second_word(&mut self) -> String {
+        for _ in 0..4 {
+            self.line().await;
+        }
+        self.line().await.trim_end().to_owned()
     }
 
     /// Reads one line.

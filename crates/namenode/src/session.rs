@@ -110,7 +110,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
     let accepted = tokio::time::timeout(shared.auth_timeout, shared.tls_acceptor.accept(stream));
     let Ok(Some(stream)) = accepted.await else { return };
     let (read, write) = tokio::io::split(stream);
-    let handshake = ServerHandshake::new(Some(shared.secret.clone()));
+    let handshake = ServerHandshake::new(shared.secret.clone());
     let mut reader = FrameReader::new(read, UNAUTHENTICATED_LIMITS);
     let id = shared.next_session();
     let mut session = Session {

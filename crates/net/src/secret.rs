@@ -318,11 +318,6 @@ pub enum HandshakeError {
         "this cluster has a secret and the caller has not authenticated; give it the same secret_file or ANNULET_SECRET"
     )]
     NoProof,
-    /// The caller has a secret, and the callee has none.
-    #[error(
-        "this side has no cluster secret and the caller has one; give both the same secret_file or ANNULET_SECRET"
-    )]
-    NoSecret,
     /// The caller has another secret than the callee.
     #[error("cluster secret mismatch; give both the same secret_file or ANNULET_SECRET")]
     WrongSecret,
@@ -415,24 +410,24 @@ fn refusal(answer: &[&[u8]]) -> HandshakeError {
     }
 }
 
-/// The accepting side of the handshake: admits only callers that have proved the secret, if there is one.
+/// The accepting side of the handshake: admits only callers that have proved the secret.
 #[derive(Debug)]
 pub struct ServerHandshake {
-    secret: Option<Secret>,
+    secret: Secret,
     nonces: Option<NoncePair>,
     /// The identity that the caller has proved.
     proven: Option<String>,
 }
 
 impl ServerHandshake {
-    /// Creates a handshake for `secret`; without one it admits every caller.
-    pub fn new(secret: Option<Secret>) -> Self {
+    /// Creates a handshake for `secret`.
+    pub fn new(secret: Secret) -> Self {
         Self { secret, nonces: None, proven: None }
     }
 
-    /// Whether the caller has proved the secret, or needs no proof.
+    /// Whether the caller has proved the secret.
     pub fn is_authenticated(&self) -> bool {
-        self.secret.is_none() || self.proven.is_some()
+        self.proven.is_some()
     }
 
     /// Whether the caller has proved the identity of a node.
@@ -445,13 +440,11 @@ impl ServerHandshake {
     /// # Errors
     /// When it is not the secret.
     pub fn try_password(&mut self, password: &[u8]) -> Result<(), HandshakeError> {
-        match &self.secret {
-            Some(secret) if !secret.is(password) => Err(HandshakeError::WrongSecret),
-            _ => {
-                self.proven = Some(CLIENT_IDENTITY.to_owned());
-                Ok(())
-            }
+        if !self.secret.is(password) {
+            return Err(HandshakeError::WrongSecret);
         }
+        self.proven = Some(CLIENT_IDENTITY.to_owned());
+        Ok(())
     }
 
     /// Checks that the caller may act as `identity`.
@@ -459,14 +452,13 @@ impl ServerHandshake {
     /// # Errors
     /// When the caller has not proved this identity.
     pub fn admit(&self, identity: &str) -> Result<(), HandshakeError> {
-        match (&self.secret, &self.proven) {
-            (None, _) => Ok(()),
-            (Some(_), Some(proven)) if proven == identity => Ok(()),
-            (Some(_), Some(proven)) => Err(HandshakeError::WrongIdentity {
+        match &self.proven {
+            Some(proven) if proven == identity => Ok(()),
+            Some(proven) => Err(HandshakeError::WrongIdentity {
                 proven: proven.clone(),
                 claimed: identity.to_owned(),
             }),
-            (Some(_), None) => Err(HandshakeError::NoProof),
+            None => Err(HandshakeError::NoProof),
         }
     }
 
@@ -500,9 +492,6 @@ impl ServerHandshake {
         let Some(theirs) = args.get(1).filter(|word| args.len() == 2 && is_nonce(word)) else {
             return Err(HandshakeError::UnexpectedFrame("CHALLENGE takes 32 hexadecimal digits"));
         };
-        if self.secret.is_none() {
-            return Err(HandshakeError::NoSecret);
-        }
         let caller = String::from_utf8_lossy(theirs).into_owned();
         let nonces = NoncePair { caller, callee: nonce() };
         let answer = ["CHALLENGE".to_owned(), nonces.callee.clone()];
@@ -512,14 +501,15 @@ impl ServerHandshake {
 
     fn proved(&mut self, args: Args<'_>) -> Result<[String; 2], HandshakeError> {
         // A nonce is valid for one try.
-        let (Some(secret), Some(nonces)) = (&self.secret, self.nonces.take()) else {
+        let Some(nonces) = self.nonces.take() else {
             return Err(HandshakeError::UnexpectedFrame("PROVE without CHALLENGE"));
         };
         let identity = args.get(1).filter(|identity| identity.len() <= IDENTITY_BYTES_MAX);
         let (Some(identity), Some(proof), 3) = (identity, args.get(2), args.len()) else {
             return Err(HandshakeError::UnexpectedFrame("PROVE takes an identity and a proof"));
         };
-        let key = secret
+        let key = self
+            .secret
             .keys()
             .into_iter()
             .find(|it| it.accepts(HandshakeRole::Caller, &nonces, identity, proof));

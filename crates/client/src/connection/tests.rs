@@ -194,7 +194,7 @@ fn secret(text: &str) -> Secret {
 }
 
 /// Behaves as a NameNode with this secret.
-async fn guard(stream: DuplexStream, secret: Option<Secret>) {
+async fn guard(stream: DuplexStream, secret: Secret) {
     let (read, write) = tokio::io::split(stream);
     let mut reader = FrameReader::new(read, Limits::default());
     let mut writer = FrameWriter::new(write);
@@ -212,7 +212,7 @@ async fn guard(stream: DuplexStream, secret: Option<Secret>) {
 #[test]
 fn a_connection_that_proves_the_secret_is_let_in_and_the_secret_is_not_sent() {
     let ours = "the secret of both sides";
-    let peer = |stream| guard(stream, Some(secret(ours)));
+    let peer = |stream| guard(stream, secret(ours));
     with_peer(peer, |mut connection| async move {
         connection.prove(&secret(ours)).await.expect("the same secret");
         let reply = connection.call(&["TOPOLOGY"]).await.expect("a reply");
@@ -221,15 +221,11 @@ fn a_connection_that_proves_the_secret_is_let_in_and_the_secret_is_not_sent() {
 }
 
 #[test]
-fn a_side_with_another_secret_or_none_is_refused_with_the_reason() {
-    for (theirs, why) in
-        [(Some("the secret of somebody else"), "secret mismatch"), (None, "no cluster secret")]
-    {
-        let peer = move |stream| guard(stream, theirs.map(secret));
-        with_peer(peer, |mut connection| async move {
-            let refused = connection.prove(&secret("the secret of this side")).await;
-            let error = refused.expect_err("refused").to_string();
-            assert!(error.contains("REFUSED") && error.contains(why), "{error}");
-        });
-    }
+fn a_side_with_another_secret_is_refused_with_the_reason() {
+    let peer = |stream| guard(stream, secret("the secret of somebody else"));
+    with_peer(peer, |mut connection| async move {
+        let refused = connection.prove(&secret("the secret of this side")).await;
+        let error = refused.expect_err("refused").to_string();
+        assert!(error.contains("REFUSED") && error.contains("secret mismatch"), "{error}");
+    });
 }

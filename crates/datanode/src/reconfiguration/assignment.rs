@@ -327,7 +327,7 @@ pub(crate) fn configure(
     node.network.lease.peer_renewals.lock().retain_members(|it| view.knows(it));
     start_resync_backlogs(node, &view, &me);
     settings::apply(node, &other_settings);
-    acl::apply(&node.acl, view.settings(), &node.settings.initial, &node.clients);
+    acl::apply(&node.acl, view.settings(), &node.clients);
     node.topology.set_view(view);
     // A configuration also ends a suspension by a refusal: the NameNode has accepted this node again.
     node.lifecycle.suspension.set(is_out_of_service.then_some(SuspensionCause::OutOfService));

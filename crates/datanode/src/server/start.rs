@@ -129,7 +129,7 @@ impl DataNode {
         if config.has_default_secret() && !tcp::is_loopback(&ports.peer)? {
             return Err(ConfigError::NoSecret { listen: ports.peer.clone() }.into());
         }
-        let secret = Some(config.cluster_secret().map_err(ConfigError::from)?);
+        let secret = config.cluster_secret().map_err(ConfigError::from)?;
         if let Some(drain) = &ports.drain
             && !config.drain_allow_remote
             && !tcp::is_loopback(drain)?

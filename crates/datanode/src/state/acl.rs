@@ -108,7 +108,7 @@ impl Acl {
 }
 
 /// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
-pub(crate) fn apply(acl: &Acl, settings: &Settings, _config: &Config, clients: &Clients) {
+pub(crate) fn apply(acl: &Acl, settings: &Settings, clients: &Clients) {
     let version = settings.version_of(ACL);
     if version == acl.users().version && !acl.is_provisional() {
         return;

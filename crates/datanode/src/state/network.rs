@@ -23,8 +23,7 @@ pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
 
 /// The credentials of a node, and the state of its connections within the cluster.
 pub(crate) struct Network {
-    /// The cluster secret, if there is one.
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Secret,
     pub(crate) tls: TlsContext,
     /// Messages to the NameNode. While the control link is down they wait for the next link.
     pub(crate) control: mpsc::Sender<ToNameNode>,
@@ -65,11 +64,7 @@ pub(crate) enum ControlLinkState {
 }
 
 impl Network {
-    pub(crate) fn new(
-        secret: Option<Secret>,
-        tls: TlsContext,
-        control: mpsc::Sender<ToNameNode>,
-    ) -> Self {
+    pub(crate) fn new(secret: Secret, tls: TlsContext, control: mpsc::Sender<ToNameNode>) -> Self {
         Self {
             secret,
             tls,

@@ -217,18 +217,17 @@ impl ControlLink<'_> {
         let (read, write) = tokio::io::split(stream);
         let mut reader = FrameReader::new(read, Limits::default());
         let mut writer = FrameWriter::new(write);
-        if let Some(secret) = &self.node.network.secret {
-            let caller = ClientHandshake::new(secret.clone(), self.node.topology.proven_identity());
-            let proved =
-                tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
-            let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
-            proved.map_err(|ended| match ended {
-                DisconnectReason::Refused(reason) => {
-                    DisconnectReason::Refused(self.node.settings.initial.advise(reason))
-                }
-                ended => ended,
-            })?;
-        }
+        let secret = self.node.network.secret.clone();
+        let caller = ClientHandshake::new(secret, self.node.topology.proven_identity());
+        let proved =
+            tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
+        let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
+        proved.map_err(|ended| match ended {
+            DisconnectReason::Refused(reason) => {
+                DisconnectReason::Refused(self.node.settings.initial.advise(reason))
+            }
+            ended => ended,
+        })?;
         let sent_ms = clock::boot_millis();
         send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect, local_ip)))
             .await

@@ -10,6 +10,7 @@ use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotState;
 use annulet_commands::{ChannelKind, Mode, Session};
+use annulet_net::secret::ServerHandshake;
 use annulet_net::tcp::{self, TcpListener};
 use annulet_resp::{OwnedArgs, Progress, RequestParser, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
@@ -202,6 +203,12 @@ impl FakePeer {
     pub(crate) async fn answer(listener: &TcpListener, member: &Member) -> FakePeer {
         let (stream, _) = listener.accept().await.expect("a call");
         let mut peer = FakePeer(Socket::new(annulet_net::Stream::plaintext(stream)));
+        let mut handshake = ServerHandshake::new(member.node.network.secret.clone());
+        while !handshake.is_authenticated() {
+            let frame = peer.next().await.expect("a frame of the handshake");
+            assert_eq!(handshake.handle_frame(frame.as_args(), &mut peer.0.output), Some(Ok(())));
+            peer.flush().await;
+        }
         let greeting = peer.next().await.expect("a greeting");
         assert_eq!(greeting.as_args().name(), b"PEER");
         let id = member.info.node.id.to_string();

@@ -36,7 +36,7 @@ fn shake(
     callee: &str,
     identity: &str,
 ) -> (Result<(), HandshakeError>, ServerHandshake) {
-    let mut handshake = ServerHandshake::new(Some(secret(callee)));
+    let mut handshake = ServerHandshake::new(secret(callee));
     let mut caller = ClientHandshake::new(secret(caller), identity);
     let (answer, _) = handle_frame(&mut handshake, &caller.challenge());
     let prove = caller.prove(&words(&answer)).expect("a challenge");
@@ -70,12 +70,12 @@ fn another_secret_is_refused_and_both_sides_know_why() {
 
 #[test]
 fn a_proof_is_worth_nothing_on_another_connection_or_a_second_time() {
-    let mut first = ServerHandshake::new(Some(secret(TEXT)));
+    let mut first = ServerHandshake::new(secret(TEXT));
     let mut caller = ClientHandshake::new(secret(TEXT), "client");
     let (answer, _) = handle_frame(&mut first, &caller.challenge());
     let prove = caller.prove(&words(&answer)).expect("a challenge");
     let prove = [prove[0].as_str(), &prove[1], &prove[2]];
-    let mut second = ServerHandshake::new(Some(secret(TEXT)));
+    let mut second = ServerHandshake::new(secret(TEXT));
     handle_frame(&mut second, &caller.challenge()).1.expect("a challenge");
     handle_frame(&mut second, &prove).1.expect_err("its nonce is another one");
     handle_frame(&mut first, &prove).1.expect("the right connection");
@@ -95,21 +95,8 @@ fn a_callee_that_only_repeats_what_it_heard_is_found_out() {
 }
 
 #[test]
-fn a_side_without_a_secret_says_so() {
-    let mut handshake = ServerHandshake::new(None);
-    assert!(handshake.is_authenticated());
-    assert_eq!(handshake.admit("anybody"), Ok(()));
-    let mut caller = ClientHandshake::new(secret(TEXT), "client");
-    let (answer, _) = handle_frame(&mut handshake, &caller.challenge());
-    assert_eq!(
-        caller.prove(&words(&answer)),
-        Err(HandshakeError::Refused(HandshakeError::NoSecret.to_string()))
-    );
-}
-
-#[test]
 fn what_makes_no_sense_is_refused() {
-    let mut handshake = ServerHandshake::new(Some(secret(TEXT)));
+    let mut handshake = ServerHandshake::new(secret(TEXT));
     for words in [
         &["CHALLENGE"][..],
         &["CHALLENGE", "short"],

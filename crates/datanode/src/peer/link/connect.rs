@@ -38,15 +38,13 @@ pub(crate) async fn open(
     }
     let greeting =
         PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.topology.me(), purpose };
-    if let Some(secret) = &node.network.secret {
-        let mut caller = ClientHandshake::new(secret.clone(), greeting.identity());
-        write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
-        let answer = next_frame(&mut socket).await?;
-        let proof = caller.prove(&words(&answer)).map_err(ConnectError::Secret)?;
-        write_request(&mut socket.output, proof.each_ref().map(String::as_bytes));
-        let answer = next_frame(&mut socket).await?;
-        caller.check(&words(&answer)).map_err(ConnectError::Secret)?;
-    }
+    let mut caller = ClientHandshake::new(node.network.secret.clone(), greeting.identity());
+    write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
+    let answer = next_frame(&mut socket).await?;
+    let proof = caller.prove(&words(&answer)).map_err(ConnectError::Secret)?;
+    write_request(&mut socket.output, proof.each_ref().map(String::as_bytes));
+    let answer = next_frame(&mut socket).await?;
+    caller.check(&words(&answer)).map_err(ConnectError::Secret)?;
     greeting.encode(&mut socket.output);
     let answer = next_frame(&mut socket).await?;
     check_answer(answer.as_args(), &member.node)?;

@@ -5,7 +5,7 @@
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
-//! | `CHALLENGE nonce`, `PROVE identity proof` | sender | proves that it knows the cluster secret, if there is one |
+//! | `CHALLENGE nonce`, `PROVE identity proof` | sender | proves that it knows the cluster secret |
 //! | `CHALLENGE nonce`, `PROVED proof` or `REFUSED reason` | receiver | proves that it knows the secret too, or refuses the sender |
 //! | `PEER version cluster id incarnation purpose` | sender | names the sender and the [purpose](LinkPurpose) of the connection |
 //! | `PEER ok id incarnation` or `PEER refused reason` | receiver | accepts or refuses the connection |

@@ -23,7 +23,7 @@ pub(super) fn allows(node: &Node, credential: Option<&str>) -> bool {
             !user.is_passwordless() && user.accepts(password.as_bytes()) && may_shut_down(user)
         })
     };
-    node.network.secret.as_ref().is_some_and(|secret| secret.is(line.as_bytes()))
+    node.network.secret.is(line.as_bytes())
         || accepts("default", line)
         || line.split_once(' ').is_some_and(|(name, password)| accepts(name, password))
 }

@@ -12,7 +12,7 @@ use annulet_cluster::slot::{Slot as SlotRole, SlotState};
 use annulet_disk::{LogEnd, NO_TERM, Record, SPILL_FILE_BYTES_MIN};
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
-use annulet_store::{UnixMillis, ValueStore};
+use annulet_store::{DbKind, EvictableKeys, UnixMillis, ValueStore};
 use parking_lot::Mutex;
 
 use super::error::{LoadOverflow, PersistenceError, RecordError};
@@ -178,6 +178,8 @@ fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverfl
     {
         // Compression may have been turned off after the node had filled up. Nothing can be evicted yet, and a cache must not stop the start.
         node.memory.compression.state.set_enabled(true);
+        // The policy may have become narrower too, as when a release changes the default. The end of the load applies it again.
+        node.memory.compression.state.set_evictable(DbKind::Sharded, EvictableKeys::All);
     }
     match process::anonymous_bytes() > levels::SYSTEM_EXHAUSTED.of(limit_bytes) {
         true => Err(LoadOverflow::Memory { limit_mb: limit_bytes / 1_000_000 }),

@@ -1,6 +1,6 @@
 //! Tests that the frames of the peer link are decoded as they were encoded, and that malformed frames are refused.
 
-use annulet_net::secret::{HandshakeError, Secret};
+use annulet_net::secret::{ClientHandshake, HandshakeError, Secret};
 use annulet_resp::{OwnedArgs, Progress, RequestParser, Version};
 use annulet_store::Db;
 
@@ -61,15 +61,19 @@ fn every_frame_reads_as_it_was_written() {
     };
     assert_recorded("purposes of PEER", &purposes.join(&b' '));
     assert_eq!(PeerGreeting::decode(reparsed(&out).as_args()), Some(greeting.clone()));
-    let objection = |ours: &str, secret: Option<Secret>| {
-        greeting
-            .objection(Some(&ours.to_owned()), &ServerHandshake::new(secret))
-            .unwrap_or_default()
-    };
-    assert_eq!(objection("c", None), "");
-    assert!(objection("d", None).contains("cluster c"));
     let secret = Secret::new("0123456789abcdef").expect("a secret");
-    assert_eq!(objection("c", Some(secret)), HandshakeError::NoProof.to_string());
+    let mut handshake = ServerHandshake::new(secret.clone());
+    let objection = |ours: &str, handshake: &ServerHandshake| {
+        greeting.objection(Some(&ours.to_owned()), handshake).unwrap_or_default()
+    };
+    assert_eq!(objection("c", &handshake), HandshakeError::NoProof.to_string());
+    let mut caller = ClientHandshake::new(secret, greeting.identity());
+    let mut answer = BytesMut::new();
+    handshake.handle_frame(OwnedArgs::from_iter(caller.challenge()).as_args(), &mut answer);
+    let proof = caller.prove(&Vec::from_iter(reparsed(&answer).as_args().iter())).expect("a nonce");
+    handshake.handle_frame(OwnedArgs::from_iter(proof).as_args(), &mut answer);
+    assert_eq!(objection("c", &handshake), "");
+    assert!(objection("d", &handshake).contains("cluster c"));
 }
 
 #[test]
