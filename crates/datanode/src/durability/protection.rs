@@ -119,14 +119,17 @@ impl Protection {
     }
 
     /// Notes that the NameNode or a majority of the members has the report with this number, and releases the replies that wait for it.
-    pub(crate) fn confirm(&self, number: u64) {
+    /// Returns whether that is news.
+    pub(crate) fn confirm(&self, number: u64) -> bool {
         let mut state = self.state.lock();
-        if !self.stream.has_acknowledged(number) {
+        let is_news = !self.stream.has_acknowledged(number);
+        if is_news {
             if number == state.report.number {
                 state.confirmed = state.report.slots;
             }
             self.gate.acknowledge(&self.stream, number);
         }
+        is_news
     }
 
     /// Returns whether the latest report is not confirmed yet.

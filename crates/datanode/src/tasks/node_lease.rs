@@ -50,10 +50,12 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    /// Extends the lease, and releases the replies that wait for the protection report.
+    /// Extends the lease, and releases the replies and messages that wait for the protection report.
     pub(super) fn apply(self, node: &Node) {
         extend(node, self.sent_ms);
-        node.durability.protection.confirm(self.report_number);
+        if node.durability.protection.confirm(self.report_number) {
+            node.pubsub.release_messages();
+        }
     }
 }
 

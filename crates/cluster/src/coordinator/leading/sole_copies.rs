@@ -81,7 +81,7 @@ pub(super) fn slots_to_give_up(
 /// The silent member counts its majority among the members that it knows. So the members that have joined since cannot outvote them.
 fn is_fence_confirmed(cluster: &Cluster, now_ms: u64, silent: &Member) -> bool {
     let connected = || cluster.members.values().filter(|it| it.is_connected(now_ms, SILENCE_MS));
-    let known = connected().filter(|it| it.joined_ms <= silent.heard_ms.unwrap_or(0));
+    let known = connected().filter(|it| it.joined_ms <= silent.known_members_ms);
     connected().all(|it| it.load.renewals.fenced.contains(silent.node()))
         && 2 * known.count() >= silent.known_members
         && connected().any(Member::has_share)

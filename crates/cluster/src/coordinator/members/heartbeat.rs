@@ -46,7 +46,7 @@ pub(crate) fn record_heartbeat(
         member.restored.retain(|&slot, _| !kept.contains(slot) || is_kept(slot));
     }
     member.acknowledged = version;
-    member.known_members = known_members;
+    (member.known_members, member.known_members_ms) = (known_members, now_ms);
     member.synced_position = member.synced_position.max(load.synced_position);
     member.load = load;
     member.has_reported_load = true;

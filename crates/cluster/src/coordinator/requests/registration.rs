@@ -241,7 +241,7 @@ impl Registrar<'_> {
         let known_members = self.cluster.members.len();
         let Some(member) = self.cluster.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
-        member.known_members = known_members;
+        (member.known_members, member.known_members_ms) = (known_members, now_ms);
         member.clock.record(now_ms, registration.unix_ms);
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);

@@ -43,6 +43,8 @@ pub(crate) struct Member {
     pub(crate) joined_ms: u64,
     /// The number of members at the node's latest heartbeat, or else at the start of this NameNode.
     pub(crate) known_members: usize,
+    /// When that number was counted; 0 for the start of this NameNode. Unlike `heard_ms`, no reset of the failure detector changes it.
+    pub(crate) known_members_ms: u64,
     /// The node's protected slots, the number of its latest report, and the topology version that a report has to cover to replace them.
     pub(crate) protection: ProtectionReport,
     /// The release that the node runs; empty until it has registered with this NameNode.
@@ -109,6 +111,7 @@ impl Member {
             has_closed_link: false,
             joined_ms: 0,
             known_members: usize::MAX,
+            known_members_ms: 0,
             protection: ProtectionReport { slots: stored.protected, ..ProtectionReport::default() },
             release: String::new(),
             namenodes: String::new(),

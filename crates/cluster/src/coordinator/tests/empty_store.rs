@@ -65,6 +65,7 @@ fn what_no_node_holds_starts_again_empty_when_its_owner_says_so() {
     for name in ["a", "b"] {
         world.connect(name);
     }
+    world.forget_when_failed("c");
     world.settle();
     world.assert_balanced(&["a", "b"]);
     assert!(world.emptied() == lost, "and empty");
@@ -80,6 +81,7 @@ fn half_of_the_owners_are_enough_when_the_others_have_failed_their_trials() {
     }
     world.run(2 * RECOVERY_WAIT_MS);
     assert!(world.has_note("2 of 4 members have reported their state"));
+    ["b", "c"].into_iter().for_each(|name| world.forget_when_failed(name));
     world.settle();
     world.assert_balanced(&["a", "d"]);
 }

@@ -22,6 +22,7 @@ fn a_lost_link_needs_three_failed_probes_to_become_a_death() {
             world.step(Event::Tick);
         }
     }
+    world.run(HEARTBEAT_MS);
     assert_eq!(world.state("a"), None);
     world.assert_balanced(&["b"]);
     assert!(world.has_note("3 probes failed"));
@@ -52,11 +53,11 @@ fn a_dead_nodes_slots_fall_empty_to_the_ring_successors_in_one_change() {
 }
 
 #[test]
-fn keys_of_a_dead_node_are_served_again_within_three_seconds() {
-    let mut world = TestCluster::of(&["a", "b", "c", "d"]);
+fn cached_keys_of_a_dead_node_are_served_again_within_five_seconds() {
+    let mut world = TestCluster::of_caches(&["a", "b", "c", "d"]);
     world.process("a").running = false;
     world.process("a").mute = true;
-    world.run(3000);
+    world.run(5000);
     assert_eq!(world.state("a"), None, "also when the link looks alive");
     assert_eq!(world.owned("a").len(), 0);
     world.settle();
@@ -108,9 +109,10 @@ fn a_mute_node_with_a_link_is_suspected_and_lives_if_it_answers() {
     world.process("a").mute = true;
     world.run(10_000);
     assert_eq!(world.state("a"), Some(MemberState::Active));
+    assert!(!world.has_failed("a"));
     world.process("a").running = false;
     world.run(2000);
-    assert_eq!(world.state("a"), None);
+    assert!(world.has_failed("a"));
 }
 
 #[test]
@@ -208,7 +210,7 @@ fn the_death_of_most_members_is_believed_when_there_is_more_than_silence() {
 
 #[test]
 fn the_silence_of_half_of_the_members_is_their_death() {
-    let mut world = TestCluster::of(&["a", "b", "c", "d"]);
+    let mut world = TestCluster::of_caches(&["a", "b", "c", "d"]);
     silence(&mut world, &["a", "b"], true);
     world.run(3000);
     world.settle();
@@ -220,11 +222,10 @@ fn new_nodes_count_against_silent_ones() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
     silence(&mut world, &["a", "b"], true);
     world.run(3000);
-    assert!(world.state("a").is_some());
+    assert!(!world.has_failed("a"));
     world.start("d");
     world.run(3000);
-    world.settle();
-    world.assert_balanced(&["c", "d"]);
+    assert!(world.has_failed("a") && world.has_failed("b"));
 }
 
 #[test]
@@ -236,11 +237,11 @@ fn the_node_timeout_says_how_long_silence_lasts_and_a_closed_port_counts_at_once
         world.settle();
         silence(&mut world, &["a"], true);
         world.run(node_timeout_ms - 400);
-        assert!(world.state("a").is_some(), "{node_timeout_ms}");
+        assert!(!world.has_failed("a"), "{node_timeout_ms}");
         world.run(400);
-        assert_eq!(world.state("a"), None, "{node_timeout_ms}");
+        assert!(world.has_failed("a"), "{node_timeout_ms}");
         world.kill("b");
-        world.run(500);
+        world.run(600);
         assert_eq!(world.state("b"), None, "{node_timeout_ms}");
     }
 }

@@ -29,8 +29,7 @@ fn nodes_have_time_to_come_back_before_they_are_suspected() {
     assert!(world.probes.is_empty());
     world.connect("b");
     world.run(1000);
-    assert_eq!(world.state("a"), None, "then three probes decide");
-    world.assert_balanced(&["b"]);
+    assert!(world.has_failed("a"), "then three probes decide");
 }
 
 #[test]

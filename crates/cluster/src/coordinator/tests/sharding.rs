@@ -286,6 +286,7 @@ fn a_rebuild_without_an_owner_that_may_have_heard_of_the_commit_deletes_no_hidde
     world.lose_store();
     world.kill("c");
     world.reconnect_all();
+    world.forget_when_failed("c");
     world.settle();
     assert_open(&world, "0");
     assert!(!discards(&world));

@@ -10,6 +10,26 @@ fn queue_slot() -> Slot {
 }
 
 impl TestCluster {
+    /// Starts a cluster whose nodes have only keys that may be evicted.
+    pub(super) fn of_caches(names: &[&'static str]) -> Self {
+        let mut world = Self::of(names);
+        names.iter().for_each(|name| world.protect(name, ProtectedSlots::NONE));
+        world
+    }
+
+    /// Returns whether a node has failed its health check, and stays a member because slots wait for it.
+    pub(super) fn has_failed(&self, name: &str) -> bool {
+        self.coordinator.cluster.standing(&self.node(name).id) == Some(state::Standing::Failed)
+    }
+
+    /// Waits until slots wait for a node, and then gives the node up.
+    #[track_caller]
+    pub(super) fn forget_when_failed(&mut self, name: &str) {
+        self.run(2 * RECOVERY_WAIT_MS);
+        assert!(self.has_failed(name), "{}", self.notes.join("\n"));
+        super::failover::forget(self, name).unwrap();
+    }
+
     /// Lets all packets to and from a node get lost.
     fn cut_off(&mut self, name: &str) {
         let process = self.process(name);

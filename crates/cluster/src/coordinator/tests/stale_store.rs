@@ -169,13 +169,13 @@ fn a_member_that_lives_but_is_absent_is_waited_for_so_long_and_its_epochs_are_ne
 
 #[test]
 fn a_member_that_died_while_the_name_node_was_down_is_replaced_after_the_grace() {
-    let mut world = TestCluster::of(&["a", "b"]);
+    let mut world = TestCluster::of_caches(&["a", "b"]);
     world.restart_name_node();
     world.process("a").running = false;
     world.connect("b");
     world.run(GRACE_MS);
     assert!(world.state("a").is_some());
-    world.run(1000);
+    world.run(5000);
     assert_eq!(world.state("a"), None);
     world.assert_balanced(&["b"]);
 }

@@ -77,6 +77,7 @@ fn a_push_right_behind_client_kill_stays_in_its_list() {
 #[test]
 fn a_client_of_a_node_that_was_declared_dead_takes_no_element() {
     let [silent, owner, _] = cluster::start();
+    cluster::wait_until_unprotected();
     let key = &owner.key();
     let _blocked = block(silent, &[&format!("BLPOP {key} 0")]);
     owner.wait_for_info("total_blocking_keys", 1);

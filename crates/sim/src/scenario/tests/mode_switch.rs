@@ -191,9 +191,9 @@ fn writes_that_outrun_the_copy_abort_the_switch() {
     let [_, _] = cluster::start();
     let (owner, other) = owner_and_other();
     fill_database(owner);
-    owner.delay_link_to(other, Duration::from_millis(200));
+    owner.delay_link_to(other, Duration::from_millis(110));
     let mut writer = client(owner);
-    let write = format!("SET {} {}", other.key(), "x".repeat(600_000));
+    let write = format!("SET {} {}", other.key(), "x".repeat(1_200_000));
     let is_switching = || !NAMENODE.call("SWITCH").text().contains(r#""switch":null"#);
     writer.call(&*write).ok();
     let mut admin = NAMENODE.connect();

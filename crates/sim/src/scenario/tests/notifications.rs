@@ -99,7 +99,7 @@ fn the_cluster_port_tells_of_the_keys_of_its_own_node_only() {
 
 #[test]
 fn writes_wait_for_a_silent_node_with_subscribers_until_the_loss_is_counted_and_those_are_closed() {
-    let [writer, silent] = start();
+    let [writer, silent, _] = start();
     let key = format!("{{{}}}{}", writer.key(), "x".repeat(20_000));
     let mut subscriber = subscribe(silent.connect(), "__keyevent*");
     writer.call("PUBSUB NUMPAT").is(1);

@@ -108,8 +108,9 @@ fn an_unresponsive_replica_is_named_in_the_error_through_any_node_and_is_counted
 
 #[test]
 fn the_event_of_a_write_arrives_when_an_unresponsive_replica_returns() {
-    let [owner, replica] = cluster::with().replicas(1).start();
+    let [owner, _, _] = cluster::with().replicas(1).start();
     let key = &owner.key();
+    let replica = cluster::replica(key);
     let mut subscriber = subscribe_to_set_events(owner);
     NAMENODE.pause();
     replica.pause();

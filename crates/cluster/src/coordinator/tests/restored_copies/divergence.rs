@@ -387,6 +387,7 @@ fn a_node_is_refused_when_slots_on_its_disk_were_emptied_for_it_while_it_was_abs
     world.stored = backup;
     world.restart_name_node();
     world.run(LONG_WAIT_MS);
+    world.forget_when_failed("a");
     start(&mut world, "b", b.clone());
     assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
     world.lose_store();
