@@ -75,6 +75,7 @@ pub use self::state::{DRAIN_BACKOFF_MAX_MS, MIGRATION_BACKOFF_FIRST_MS, MIGRATIO
 use crate::message::{Config, ToNameNode};
 use crate::mutant;
 use crate::policy::ClusterPolicy;
+use crate::settings::Settings;
 use crate::sharding::{ModeSwitch, SwitchProgress};
 
 /// The state machine of a NameNode: decides about membership, slot ownership and migrations, without I/O.
@@ -437,6 +438,14 @@ impl Coordinator {
     /// Returns the cluster's policy: the NameNode's options, with the changes of CONFIG SET.
     pub fn policy(&self) -> ClusterPolicy {
         self.cluster.policy()
+    }
+
+    /// Returns the settings that the nodes have reported, while the store is being rebuilt. They are not published until then.
+    pub fn reported_settings(&self) -> Option<&Settings> {
+        match &self.phase {
+            Phase::Rebuilding(rebuild) => Some(&rebuild.settings),
+            Phase::Starting | Phase::Leading(_) | Phase::Halted(_) => None,
+        }
     }
 
     /// Returns the present complete configuration.

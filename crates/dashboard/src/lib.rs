@@ -72,7 +72,8 @@ impl Dashboard {
             let credentials = match self.password {
                 Some(password) => DashboardCredentials::Password(password),
                 None => {
-                    let (observer, state) = (collector.observer.clone(), collector.state.clone());
+                    let observer = collector.observer.clone();
+                    let state = collector.state.clone();
                     let access = move || observer.access().unwrap_or_else(|| state.lock().access());
                     DashboardCredentials::Cluster {
                         secret: collector.secret.clone(),

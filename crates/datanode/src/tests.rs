@@ -84,7 +84,7 @@ impl Member {
         let resources = NodeResources { spill_store, ..NodeResources::default() };
         let node = Arc::new(Node::new(config, resolved, resources, workers, mpsc::channel(64).0));
         assignment::join(&node, "c".repeat(32), 7);
-        node.network.lease.extend(u64::MAX);
+        node.network.lease.extend(0, u64::MAX);
         let address = |listener: &tcp::TcpListener| listener.local_addr().expect("it").to_string();
         let member = Member { client: address(&client), peer: address(&peer), node };
         member.own_everything(addresses);

@@ -44,11 +44,11 @@ pub(crate) async fn run(
         // A write to a link that the node has closed fails too, so the reader says first how the link has ended.
         biased;
         ended = read(leader, &node.id, &mut reader, link, &heartbeats) => ended,
-        () = write(writer, messages, &heartbeats) => Err("nothing more can be sent".to_owned()),
+        () = write(writer, messages, &heartbeats) => LinkEnd::Broken("nothing more can be sent".to_owned()),
     };
-    tracing::debug!(%node, ?ended, "control link closed");
     // These fail only when the event loop has stopped.
-    if ended.is_err() {
+    if let LinkEnd::Broken(reason) = ended {
+        tracing::debug!(%node, %reason, "a control link broke");
         let _ = inbox.send(LoopInput::Event(Event::LinkReset { link })).await;
     }
     let _ = inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
@@ -90,27 +90,37 @@ async fn write(
     let _ = tokio::time::timeout(WRITE_TIMEOUT, writer.shutdown()).await;
 }
 
-/// Passes the node's messages to the event loop. Returns when the node has closed the link, or fails with another reason for its end.
+/// How a control link has ended.
+enum LinkEnd {
+    /// The node's machine has closed it in order.
+    Closed,
+    /// It has ended in another way, for this reason.
+    Broken(String),
+}
+
+/// Passes the node's messages to the event loop. Returns how the link has ended.
 async fn read(
     leader: &LeaderHandle,
     id: &NodeId,
     reader: &mut FrameReader<ReadHalf<Stream>>,
     link: LinkId,
     heartbeats: &Notify,
-) -> Result<(), String> {
+) -> LinkEnd {
     loop {
         let message = match reader.next().await {
             Ok(Some(frame)) => ToNameNode::decode(frame.name(), frame.get(1).unwrap_or_default()),
-            Ok(None) => return Ok(()),
+            Ok(None) => return LinkEnd::Closed,
             // A process that is killed does not end its TLS session.
-            Err(FrameError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
-            Err(error) => return Err(error.to_string()),
+            Err(FrameError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => {
+                return LinkEnd::Closed;
+            }
+            Err(error) => return LinkEnd::Broken(error.to_string()),
         };
         let message = match message {
             Ok(message) => message,
             Err(error) => {
                 tracing::warn!(%error, "malformed control message; closing the link");
-                return Err(error.to_string());
+                return LinkEnd::Broken(error.to_string());
             }
         };
         if let ToNameNode::Heartbeat { .. } = message {
@@ -118,7 +128,7 @@ async fn read(
             leader.contacts.record(id);
         }
         if leader.inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
-            return Err("the NameNode is shutting down".to_owned());
+            return LinkEnd::Broken("the NameNode is shutting down".to_owned());
         }
     }
 }

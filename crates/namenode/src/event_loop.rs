@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::coordinator::{
     AdminError, AdminReply, Coordinator, Decision, Effect, Event, LinkId, PROBE_TIMEOUT_MS,
     ProbeId, ProbeOutcome, RebalancePlan, RequestId, Status,
@@ -386,6 +387,9 @@ impl EventLoop {
         for effect in effects {
             self.run_effect(effect, committed_us);
         }
+        // After the effects, so that the users of a finished rebuild are published by now.
+        let reported = self.coordinator.reported_settings().map(ClusterAccess::of);
+        self.publisher.set_reported_access(reported);
         // The figures visit every member several times. After heartbeats, the next tick is soon enough for them.
         if !has_only_heartbeats {
             self.publish_stats(now_ms);

@@ -65,6 +65,8 @@ struct PublishedState {
     /// The document of this view, once it has been requested.
     document: Option<Bytes>,
     progress: ClusterStats,
+    /// The users that the nodes have reported, while the view lacks them because the store is being rebuilt.
+    reported_access: Option<ClusterAccess>,
 }
 
 /// The latest published state.
@@ -87,6 +89,7 @@ impl TopologyPublisher {
                 cluster_id,
                 view,
                 document: None,
+                reported_access: None,
                 progress: ClusterStats::default(),
             }),
             changes: broadcast::Sender::new(WATCHER_CHANGES_MAX),
@@ -157,7 +160,13 @@ impl TopologyPublisher {
 
     /// Returns who has unrestricted access to the keys.
     pub(crate) fn access(&self) -> ClusterAccess {
-        ClusterAccess::of(self.state().view.settings())
+        let state = self.state();
+        state.reported_access.clone().unwrap_or_else(|| ClusterAccess::of(state.view.settings()))
+    }
+
+    /// Sets the access that the nodes have reported during a rebuild of the store, or ends that.
+    pub(crate) fn set_reported_access(&self, access: Option<ClusterAccess>) {
+        self.state().reported_access = access;
     }
 
     /// Returns each member with the address of its node port.

@@ -49,6 +49,10 @@ class ChaosCluster(Cluster):
             client.query("ACL", "SETUSER", user, "on", f">{self._passwords[user]}", *rules.split())
         self.client("admin").query("ACL", "SETUSER", "default", "off")
 
+    def admin_login(self) -> str:
+        """Returns the line with which an administrator answers the prompt of a drain port."""
+        return f"admin {self._passwords['admin']}"
+
     def admin(self, *words):
         """Runs a query. It is repeated once if the leading NameNode steps down meanwhile, as it may after etcd was paused."""
         try:

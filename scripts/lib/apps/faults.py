@@ -51,7 +51,7 @@ class Faults:
         """Types `k` at the drain port of a node, and waits for its exit; returns its client port."""
         port = self._victim("drain", "DataNode")
         with socket.create_connection(("127.0.0.1", port + DRAIN_OFFSET)) as terminal:
-            terminal.sendall(b"k\r\n")
+            terminal.sendall(f"k\r\n{self._cluster.admin_login()}\r\n".encode())
             self._cluster.remove(port)
         self._wait_for_recovery()
         return port

@@ -39,7 +39,8 @@ class Runner:
         self.key_peaks = collections.Counter()
         self.killed = "no node was killed"
         os.environ.update(ANNULET_SECRET=SECRET, ANNULET_DATANODE__REQUIREPASS=PASSWORD.decode(),
-                          ANNULET_DATANODE__MAXMEMORY=f"{options.memory_mib}mb")
+                          ANNULET_DATANODE__MAXMEMORY=f"{options.memory_mib}mb", ANNULET_DATANODE__MAXMEMORY_POLICY="allkeys-lru",
+                          ANNULET_DATANODE__UNSHARDED_MAXMEMORY_POLICY="noeviction")
         self.peak_max = options.memory_mib * 11 // 10 + EMPTY_NODE_MIB
         if options.container_mib:
             os.environ.update(fill.FULL_NODE_ENV)

@@ -225,7 +225,7 @@ def export_to_annulet(setup):
     finish(process)
     keys = data.assert_equal([setup.port], other.port)
     process = follow(setup, url, "--db", "0:1", "--flush")
-    resp.Connection(other.port).query("CONFIG", "SET", "maxmemory", "4mb")
+    resp.Connection(other.port).pipeline([["SELECT", 1], ["CONFIG", "SET", "maxmemory", "4mb", "maxmemory-policy", "allkeys-lru"]])
     source.pipeline([["SET", number, draw.randbytes(10_000)] for number in range(3000)])
     ended(process, "has evicted keys")
     return f"{keys} keys"

@@ -29,6 +29,7 @@ spec:
           command: [sh, -c, "timeout 3 annulet namenode --data-dir /var/lib/annulet/data; test $? = 124"]
           volumeMounts: [{name: data, mountPath: /var/lib/annulet}]
           env:
+            - {name: ANNULET_SECRET, value: only-for-the-preflight-check}
             {{- range $key, $value := $values.settings }}
             {{- if not (regexMatch "^(etcd|tls|dashboard|secret)_" $key) }}
             - {name: ANNULET_NAMENODE__{{ upper $key }}, value: {{ include "annulet.settingValue" $value }}}

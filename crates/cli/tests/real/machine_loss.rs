@@ -148,8 +148,9 @@ fn assert_no_namenode(replies: &[Value]) {
 
 #[test]
 fn without_a_namenode_the_error_of_every_waiting_command_says_so() {
-    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, (FORWARD_TIMEOUT, "1000")]);
-    let [survivor, lost] = cluster.ports()[..] else { panic!("two nodes") };
+    // The survivors are a majority, and the lost node has a copy of every slot.
+    let mut cluster = Cluster::start_with(3, &[(ONE_REPLICA.0, "2"), (FORWARD_TIMEOUT, "1000")]);
+    let [survivor, _, lost] = cluster.ports()[..] else { panic!("three nodes") };
     let keys = key_of_each(&cluster);
     cluster.namenode().kill();
     wait::until("the link is down", PATIENCE, || {

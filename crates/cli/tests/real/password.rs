@@ -60,7 +60,8 @@ fn without_a_password_anyone_reads_the_state_and_only_the_secret_changes_it() {
         assert!(!output.status.success());
     };
     reset_users();
-    let (listen, namenode) = (address(cluster.ports()[0] + 1), cluster.namenode_address());
+    let listen = address(cluster.ports()[0] + 1);
+    let namenode = cluster.namenode_address();
     let arguments = ["datanode", "--listen", &listen, "--namenode", &namenode];
     let mut node = Process::start(cluster.directory.path(), "other", &arguments, &variables);
     assert_eq!(node.wait_for_exit(TIMEOUT).code(), Some(1));
@@ -72,8 +73,10 @@ fn without_a_password_anyone_reads_the_state_and_only_the_secret_changes_it() {
 fn a_password_of_a_command_closes_every_port() {
     for command in ["CONFIG SET requirepass sesame", "ACL SETUSER default >sesame"] {
         let block = PortRange::take();
-        let (namenode, port) = (block.base, block.base + 1);
-        let (dashboard, metrics) = (block.base + 2, block.base + 3);
+        let namenode = block.base;
+        let port = block.base + 1;
+        let dashboard = block.base + 2;
+        let metrics = block.base + 3;
         let directory = tempfile::tempdir().expect("a directory");
         let arguments = format!(
             "dev --nodes 1 --port {port} --dashboard-listen {} --metrics-listen {} --metrics-key-names yes",

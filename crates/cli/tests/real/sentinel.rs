@@ -364,7 +364,7 @@ fn without_a_namenode_the_answers_stay_and_half_of_a_cluster_does_not_answer() {
     cluster.namenode().kill();
     cluster.take_node(all[0]).kill();
     wait::until("the loss is noticed", TIMEOUT, || {
-        cluster.node(all[1]).log().contains("another node cannot be reached from here")
+        cluster.node(all[1]).log().contains("no link to the NameNode")
     });
     assert_eq!(agreed_masters(&all[1..], &all), before);
     let quorum = Client::connect(all[1] + SENTINEL).call(&["SENTINEL", "CKQUORUM", "mymaster"]);

@@ -263,7 +263,8 @@ impl DedupTable {
         bytes_max: u64,
     ) {
         let RequestId { origin, client, index, part } = request.id;
-        let (answered_below, sent_ms) = (request.answered_below, request.sent.boot_ms);
+        let answered_below = request.answered_below;
+        let sent_ms = request.sent.boot_ms;
         let recorded =
             RecordedReply { index, part, slot, reply: SmallVec::from_slice(storable(reply)) };
         let mut records = self.records.lock();

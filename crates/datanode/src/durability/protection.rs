@@ -39,6 +39,8 @@ struct ProtectionState {
     confirmed: ProtectedSlots,
     /// The slots that the previous scan has found, and those that writes have needed since.
     used: ProtectedSlots,
+    /// The number of the latest report for which a reply has waited.
+    awaited_number: u64,
 }
 
 impl Protection {
@@ -50,6 +52,7 @@ impl Protection {
             report: ProtectionReport::default(),
             confirmed: ProtectedSlots::ALL,
             used: ProtectedSlots::NONE,
+            awaited_number: 0,
         };
         let skipped = AtomicU32::new(ProtectedSlots::ALL.to_bits());
         Self { skipped, state: Mutex::new(state), stream, gate, awaited: Notify::new() }
@@ -72,10 +75,12 @@ impl Protection {
             return ticket;
         }
         let wanted = state.report.slots.union(slots);
-        if self.change_report(&mut state, wanted) {
+        self.change_report(&mut state, wanted);
+        let number = state.report.number;
+        if std::mem::replace(&mut state.awaited_number, number) != number {
             self.awaited.notify_one();
         }
-        let awaited = self.stream.unacknowledged(state.report.number);
+        let awaited = self.stream.unacknowledged(number);
         debug_assert!(awaited.is_some(), "the slots of an acknowledged report are confirmed");
         if let Some(report) = awaited.filter(|_| !mutant::is(Mutant::M46)) {
             ticket.wait_for_replica(report);
@@ -83,15 +88,12 @@ impl Protection {
         ticket
     }
 
-    /// Returns whether the report has changed.
-    fn change_report(&self, state: &mut ProtectionState, slots: ProtectedSlots) -> bool {
-        let has_changed = state.report.slots != slots;
-        if has_changed {
+    fn change_report(&self, state: &mut ProtectionState, slots: ProtectedSlots) {
+        if state.report.slots != slots {
             state.report.slots = slots;
             state.report.number = self.stream.append(1);
             state.confirmed = state.confirmed.intersection(slots);
         }
-        has_changed
     }
 
     /// Runs a scan, which locks all slots of topology `version` in turn and returns the protected ones. Scans must not overlap.

@@ -14,6 +14,8 @@ pub(super) enum OomAdvice {
     Shard(u8),
     /// The sharded databases evict only keys with an expiry time, and could evict all keys.
     EvictAllKeys {
+        /// A sharded database. In an unsharded one, the command would change the policy of the queues.
+        db: u8,
         /// Whether a new `maxmemory-policy` would apply to the unsharded databases too.
         has_single_policy: bool,
     },
@@ -26,7 +28,10 @@ impl OomAdvice {
         if db.is_unsharded() {
             node.network.database_to_shard.lock().map_or(Self::None, Self::Shard)
         } else if node.memory.policy(db.kind()).rule().is_some_and(|rule| rule.volatile_only) {
-            Self::EvictAllKeys { has_single_policy: node.settings.initial.has_single_policy }
+            Self::EvictAllKeys {
+                db: db.number(),
+                has_single_policy: node.settings.initial.has_single_policy,
+            }
         } else {
             Self::None
         }
@@ -40,8 +45,8 @@ impl OomAdvice {
             Self::Shard(db) => format!(
                 "{error} Other nodes have room, but database {db} is unsharded: if it is a cache, spread it with \"annulet shard {db}\""
             ),
-            Self::EvictAllKeys { has_single_policy } => format!(
-                "{error} Only keys with an expiry time are evicted: if all {}databases are pure caches, send \"CONFIG SET maxmemory-policy allkeys-lru\"",
+            Self::EvictAllKeys { db, has_single_policy } => format!(
+                "{error} Only keys with an expiry time are evicted: if all {}databases are pure caches, send \"CONFIG SET maxmemory-policy allkeys-lru\" in database {db}",
                 if has_single_policy { "" } else { "sharded " }
             ),
         })

@@ -9,12 +9,14 @@ use annulet_net::clock;
 use annulet_store::UnixMillis;
 use parking_lot::Mutex;
 
-/// Until when this node may serve. Only the control thread changes it.
+/// Until when this node may serve. The tasks of the control runtime change it.
 #[derive(Debug, Default)]
 pub(crate) struct NodeLease {
+    /// When the latest granted request for the lease was made, in milliseconds since boot. Locked while `until_ms` is written.
+    requested_ms: Mutex<u64>,
     /// The end of the lease, in milliseconds since boot.
     until_ms: AtomicU64,
-    /// The same moment by the wall clock, which every command has read already.
+    /// The end of the lease by the wall clock, which every command has read already.
     until_unix_ms: AtomicU64,
     /// When the node begins to ask the other members, unless the NameNode answers first. In milliseconds since boot.
     pub(crate) peers_due_ms: AtomicU64,
@@ -39,9 +41,13 @@ impl NodeLease {
         clock::boot_millis() < self.until_ms.load(Relaxed) || mutant::is(Mutant::M45)
     }
 
-    /// Lets the lease last at least until `until_ms`. Returns whether it had ended and is valid again, so that commands must be woken.
-    pub(crate) fn extend(&self, until_ms: u64) -> bool {
-        let before_ms = self.until_ms.fetch_max(until_ms, Relaxed);
+    /// Notes that a request from `sent_ms` was granted, and lets the lease last for `lease_ms` from the latest such request. Returns
+    /// whether the lease had ended and is valid again, so that commands must be woken.
+    pub(crate) fn extend(&self, sent_ms: u64, lease_ms: u64) -> bool {
+        let mut requested_ms = self.requested_ms.lock();
+        *requested_ms = sent_ms.max(*requested_ms);
+        let until_ms = *requested_ms + lease_ms;
+        let before_ms = self.until_ms.swap(until_ms, Relaxed);
         self.follow_wall_clock();
         (before_ms..until_ms).contains(&clock::boot_millis())
     }

@@ -425,6 +425,13 @@ impl ControlLink<'_> {
                     }
                 }
                 Some(message) = self.queue.recv() => {
+                    // The target of a migration inherits the protection that the NameNode knows of. The slots are frozen by now.
+                    if matches!(message, ToNameNode::Commit { .. })
+                        && self.node.durability.protection.is_unconfirmed()
+                        && let Err(error) = send(writer, &heartbeats.next(self.node, self.command_rate, false)).await
+                    {
+                        return ended(&error);
+                    }
                     if self.node.network.config_changes.start_sending(&message)
                         && let Err(error) = send(writer, &message).await
                     {

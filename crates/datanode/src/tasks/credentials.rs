@@ -95,7 +95,8 @@ pub(crate) async fn remember_users(node: Arc<Node>) {
             _ = changes.wait_for(|_| node.acl.users().version != written_version) => {}
         }
         let users = node.acl.users();
-        let (path, text) = (directory.join(USERS_FILE), users.encode());
+        let path = directory.join(USERS_FILE);
+        let text = users.encode();
         let write = move || acl::replace_file(&path, &path.with_extension("tmp"), &text);
         match task::spawn_on_disk(write).await {
             Ok(Ok(())) => written_version = users.version,

@@ -61,11 +61,7 @@ impl Renewal {
 
 /// Extends the lease as if it had been requested at `sent_ms`.
 pub(super) fn extend(node: &Node, sent_ms: u64) {
-    if node.network.lease.extend(sent_ms + node_lease_ms(node.topology.view().policy())) {
-        node.lifecycle.suspension.set_cut_off(false);
-        if node.network.lease.is_cut_off.swap(false, Relaxed) {
-            tracing::info!("this node is in touch with the cluster again");
-        }
+    if node.network.lease.extend(sent_ms, node_lease_ms(node.topology.view().policy())) {
         node.slots.changed();
     }
 }
@@ -102,6 +98,7 @@ fn has_joined(node: &Node) -> bool {
 }
 
 /// For how long this node has waited in vain. It counts ticks, so that a pause of the process does not count.
+/// Only its tick says whether the node is cut off, so a renewal on another thread cannot leave the flags wrong.
 #[derive(Debug, Default)]
 struct Outage {
     without_lease_ms: u64,
@@ -117,17 +114,20 @@ impl Outage {
         self.without_lease_ms = count(self.without_lease_ms, has_joined(node) && !lease.is_valid());
         self.unconfirmed_ms = count(self.unconfirmed_ms, protection.is_unconfirmed());
 
-        if self.without_lease_ms > CUT_OFF_MS {
-            if !lease.is_cut_off.swap(true, Relaxed) {
-                tracing::warn!(
-                    "this node reaches neither the NameNode nor a majority of the members, and serves no slot until it does"
-                );
-            }
+        let is_cut_off = self.without_lease_ms > CUT_OFF_MS;
+        match (lease.is_cut_off.swap(is_cut_off, Relaxed), is_cut_off) {
+            (false, true) => tracing::warn!(
+                "this node reaches neither the NameNode nor a majority of the members, and serves no slot until it does"
+            ),
+            (true, false) => tracing::info!("this node is in touch with the cluster again"),
+            (false, false) | (true, true) => {}
+        }
+        if is_cut_off {
             // At each tick, because a client can turn on tracking without waiting.
             node.pubsub.broker.close_listeners();
         }
         let wait_ms = node.settings.initial.forward_timeout_ms.max(CUT_OFF_MS);
-        if self.without_lease_ms > wait_ms && node.lifecycle.suspension.set_cut_off(true) {
+        if node.lifecycle.suspension.set_cut_off(self.without_lease_ms > wait_ms) {
             node.slots.changed();
         }
         if self.unconfirmed_ms > wait_ms {

@@ -51,7 +51,7 @@ impl Member {
         let node = Arc::new(Node::new(config, resolved, Default::default(), workers, control));
         assignment::join(&node, "c".repeat(32), 7);
         node.network.control_link.send_replace(ControlLinkState::Linked);
-        node.network.lease.extend(u64::MAX);
+        node.network.lease.extend(0, u64::MAX);
         let state = MemberState::Active;
         let info = MemberInfo {
             domain: Default::default(),

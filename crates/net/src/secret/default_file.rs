@@ -45,7 +45,8 @@ fn directories() -> Vec<PathBuf> {
 /// Checks that no other user can put a secret into a directory.
 fn check_directory(directory: &Path) -> io::Result<()> {
     // Another user could turn a link of their own to another directory after the check.
-    let (link, target) = (fs::symlink_metadata(directory)?, fs::metadata(directory)?);
+    let link = fs::symlink_metadata(directory)?;
+    let target = fs::metadata(directory)?;
     match link.uid() == user_id() && target.uid() == user_id() && target.mode() & 0o022 == 0 {
         true => Ok(()),
         false => Err(io::Error::other("another user owns it, or may write to it")),

@@ -81,7 +81,9 @@ pub(super) fn finish_drains(leader: &mut Leader<'_>) {
     }
     for (id, version) in emptied {
         let others = || leader.cluster.members.values().filter(|it| it.node().id != id);
-        let connected = || others().filter(|it| it.link.is_some() && !it.health.has_outage());
+        // The link of a failed member can look alive for ever.
+        let linked = || others().filter(|it| it.link.is_some() && it.failure_checked_ms.is_none());
+        let connected = || linked().filter(|it| !it.health.has_outage());
         // Else a NameNode that loses its store would wait for the data directory of a node that has left (R10).
         let is_durable = !leader.cluster.members[&id].info.is_persistent
             || others().all(|it| !it.info.is_persistent)

@@ -14,6 +14,9 @@ pub const SILENCE_MS: u64 = 1000;
 pub const RECHECK_MS: u64 = 1000;
 /// A longer pause between two ticks means that the NameNode itself was suspended.
 pub const PROCESS_STALL_MS: u64 = 1000;
+/// How long after its last heartbeat an ending process closes its link at the latest, in milliseconds. It frees its memory first.
+/// A later close may be the idle timeout of a proxy.
+const EXIT_MS_MAX: u64 = 10_000;
 /// The part of the node timeout that is left for probes at least, in milliseconds.
 const PROBING_MS_MIN: u64 = 500;
 
@@ -54,10 +57,9 @@ pub(crate) fn lose_link(
 ) {
     cluster.takeovers.retain(|_, takeover| takeover.link != link);
     let Some(id) = cluster.links.remove(&link) else { return };
-    let silence_ms = silence_ms(cluster);
     let Some(member) = cluster.members.get_mut(&id) else { return };
     member.has_closed_link =
-        is_orderly && !member.load.is_reconnecting && member.is_connected(now_ms, silence_ms);
+        is_orderly && !member.load.is_reconnecting && member.is_connected(now_ms, EXIT_MS_MAX);
     member.link = None;
     member.trusted_until_ms = member.trusted_until_ms.max(now_ms);
     let node = member.node().clone();
@@ -196,7 +198,16 @@ pub(crate) fn probe_failed(
     }
 }
 
-/// Handles a sign of life of a suspected member: it has answered a probe, or has asked another member for its lease.
+/// Handles the news that another member has renewed the lease of a member. No health check of that member fails before the lease ends.
+pub(crate) fn note_sign_of_life(cluster: &mut Cluster, now_ms: u64, node: &NodeRef) {
+    clear_suspicion(cluster, now_ms, node);
+    if let Some(member) = cluster.members.get_mut(&node.id) {
+        member.answered_ms = Some(now_ms);
+        member.trusted_until_ms = member.trusted_until_ms.max(now_ms + RECHECK_MS);
+    }
+}
+
+/// Handles a probe that a suspected member has answered.
 pub(crate) fn clear_suspicion(cluster: &mut Cluster, now_ms: u64, node: &NodeRef) {
     let member = cluster.members.get_mut(&node.id).filter(|member| member.node() == node);
     let Some(member) = member else { return };

@@ -24,7 +24,7 @@ pub(crate) fn record_heartbeat(
 ) {
     record_stall(cluster, now_ms, &node.id, load.health);
     record_database_counts(cluster, node, &load);
-    record_protection(cluster, &node.id, load.protection);
+    record_protection(cluster, &node.id, load.protection, true);
     record_renewals(cluster, now_ms, &load.renewals);
     let known_members = cluster.members.len();
     cluster

@@ -246,7 +246,7 @@ impl Cluster {
         self.failed_health_check(id).is_some()
     }
 
-    /// Whether a member is certainly dead: its port is closed, or another process uses it.
+    /// Whether a member's port is closed, or another process uses it.
     pub(crate) fn is_gone(&self, id: &NodeId) -> bool {
         self.failed_health_check(id).is_some_and(HealthCheck::has_proof)
     }

@@ -37,7 +37,7 @@ pub(crate) struct Member {
     /// Whether the node stays a member without slots after a drain.
     pub(crate) stay: bool,
     pub(crate) link: Option<LinkId>,
-    /// Whether the node has closed its latest link between two heartbeats without announcing that, and has shown no sign of life since.
+    /// Whether the node has closed its latest link soon after a heartbeat without announcing that, and has shown no sign of life since.
     pub(crate) has_closed_link: bool,
     /// When the node has become a member; 0 if that was before this NameNode started.
     pub(crate) joined_ms: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Member {
     pub(crate) local_ip: String,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(crate) heard_ms: Option<u64>,
-    /// When the node last answered a probe of a health check.
+    /// When the node last answered a probe of a health check, or another member last reported a renewal of its lease.
     pub(crate) answered_ms: Option<u64>,
     pub(crate) load: Load,
     /// Whether `load` comes from a heartbeat. Until then, the sizes of the node's slots and its room are unknown.

@@ -119,6 +119,31 @@ fn a_node_that_another_member_reaches_loses_nothing_and_its_report_arrives_that_
 }
 
 #[test]
+fn a_drain_ends_while_a_silent_member_waits() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    world.cut_off("c");
+    world.run(3000);
+    world.drain("b", false).unwrap();
+    world.run(9000);
+    assert!(world.has_failed("c") && world.process("b").has_drained());
+}
+
+#[test]
+fn a_report_that_another_member_has_kept_protects_no_less() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    let owned = world.owned("c");
+    world.cut_off("c");
+    world.restart_name_node();
+    let outdated = ProtectionReport { number: 3, slots: ProtectedSlots::NONE, version: u64::MAX };
+    world.process("a").load.renewals.renewed = vec![(world.node("c"), outdated)];
+    world.reconnect_all();
+    world.run(HEARTBEAT_MS);
+    world.process("a").load.renewals.renewed.clear();
+    world.run(30_000);
+    assert_eq!(world.owned("c"), owned);
+}
+
+#[test]
 fn new_members_do_not_outvote_a_majority_that_is_cut_off() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
     for name in ["b", "c"] {

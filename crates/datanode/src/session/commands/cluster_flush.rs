@@ -28,7 +28,9 @@ pub(super) async fn slots_to_flush(
 ) -> Result<SlotSet, Error> {
     let node = &shared.node;
     // The view changes after the slots, so a slot that it lacks has been noted as migrated.
-    let (view, me, now_ms) = (node.topology.view(), node.topology.me(), clock::boot_millis());
+    let view = node.topology.view();
+    let me = node.topology.me();
+    let now_ms = clock::boot_millis();
     let is_owned = |slot: &Slot| view.owner(*slot) == Some(&me);
     let has_left = |slot: &Slot| {
         node.migration.recently_migrated.has_left_within(*slot, FLUSH_PERIOD_MS, now_ms)
@@ -54,7 +56,8 @@ async fn may_have_keys(shared: &ConnectionState, db: Db, mut slots: SlotSet) -> 
     if slots.is_empty() {
         return false;
     }
-    let (peers, topology) = (shared.peers(), shared.node.topology.view().version());
+    let peers = shared.peers();
+    let topology = shared.node.topology.view().version();
     let command = OwnedArgs::from_iter(["DBSIZE"]);
     let count =
         |slots| Gather { db, topology, slots, key_list_bytes_max: 0, command: command.clone() };

@@ -179,7 +179,9 @@ fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverfl
         // Compression may have been turned off after the node had filled up. Nothing can be evicted yet, and a cache must not stop the start.
         node.memory.compression.state.set_enabled(true);
         // The policy may have become narrower too, as when a release changes the default. The end of the load applies it again.
-        node.memory.compression.state.set_evictable(DbKind::Sharded, EvictableKeys::All);
+        if node.memory.policy(DbKind::Sharded).rule().is_some() {
+            node.memory.compression.state.set_evictable(DbKind::Sharded, EvictableKeys::All);
+        }
     }
     match process::anonymous_bytes() > levels::SYSTEM_EXHAUSTED.of(limit_bytes) {
         true => Err(LoadOverflow::Memory { limit_mb: limit_bytes / 1_000_000 }),
