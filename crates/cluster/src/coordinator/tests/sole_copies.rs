@@ -33,7 +33,7 @@ impl TestCluster {
     /// Lets all packets to and from a node get lost.
     fn cut_off(&mut self, name: &str) {
         let process = self.process(name);
-        (process.running, process.mute) = (false, true);
+        (process.running, process.mute, process.obedient) = (false, true, false);
     }
 
     /// Lets a node report its protected slots.
@@ -153,7 +153,6 @@ fn new_members_do_not_outvote_a_majority_that_is_cut_off() {
     ["b", "c"].into_iter().for_each(|name| world.cut_off(name));
     world.run(3000);
     ["d", "e", "f"].into_iter().for_each(|name| world.start(name));
-    ["b", "c"].into_iter().for_each(|name| world.process(name).obedient = false);
     world.run(30_000);
     assert_eq!(world.owned("c"), owned);
 }

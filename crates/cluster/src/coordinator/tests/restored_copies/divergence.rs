@@ -386,8 +386,9 @@ fn a_node_is_refused_when_slots_on_its_disk_were_emptied_for_it_while_it_was_abs
     let b = stop(&mut world, "b", 5);
     world.stored = backup;
     world.restart_name_node();
+    // Another process at its address proves that the former member is gone.
+    world.add_process("a");
     world.run(LONG_WAIT_MS);
-    world.forget_when_failed("a");
     start(&mut world, "b", b.clone());
     assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
     world.lose_store();
