@@ -145,7 +145,12 @@ impl<'a> MemoryReservation<'a> {
                 false => levels::FULL_SYNC.of(limit),
             };
         }
-        let mut used = capacity.used_bytes();
+        // Counting the unevictable keys may lock every slot, which is needless while all keys together leave enough room.
+        let mut used = self.node.memory.plain_bytes();
+        let reserved = self.node.migration.reserved_bytes.load(SeqCst);
+        if [reserved, needed, spare].into_iter().fold(used, u64::saturating_add) > limit / 2 {
+            used = capacity.used_bytes();
+        }
         // Other reservations do not count here, since the batch can wait for them to end.
         let missing = used.saturating_add(needed).saturating_sub(limit);
         // Dropping a copy that this batch replaces gains nothing.
