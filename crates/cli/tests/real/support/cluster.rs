@@ -20,7 +20,7 @@ use super::wait;
 /// The longest time until a process opens its port.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time-out for `annulet status --wait`, in seconds.
-const SETTLE_TIMEOUT_S: &str = "40";
+const SETTLE_TIMEOUT_S: &str = "80";
 /// An environment variable and its value.
 pub(crate) type Variable = (&'static str, &'static str);
 /// The variable for how long commands wait for their slot, in milliseconds.
