@@ -524,6 +524,13 @@ impl Coordinator {
         !self.phase.is_leading()
     }
 
+    /// Whether the node has failed its health check, and stays a member because slots wait for it.
+    #[cfg(test)]
+    pub(crate) fn has_failed(&self, node: &annulet_ring::NodeRef) -> bool {
+        let member = self.cluster.members.get(&node.id);
+        member.is_some_and(|it| it.node() == node && it.failure_checked_ms.is_some())
+    }
+
     /// Whether the node is a member that this NameNode has no link to.
     #[cfg(test)]
     pub(crate) fn is_unlinked(&self, node: &annulet_ring::NodeRef) -> bool {

@@ -10,7 +10,7 @@ use super::data_node::ModelDataNode;
 use super::world::ModelCluster;
 use crate::coordinator::{
     Coordinator, Decision, DurableState, Effect, Event, LinkId, Options, PROBE_INTERVAL_MS,
-    ProbeId, ProbeOutcome, SlotRecord,
+    ProbeId, ProbeOutcome, RequestId, SlotRecord,
 };
 use crate::message::{Load, ToNameNode, ToNode};
 use crate::mutant::{self, Mutant};
@@ -323,7 +323,7 @@ impl ModelCluster {
         coordinator.is_unlinked(&self.nodes[n].me)
     }
 
-    /// Fails the probes of this node until it is declared dead; the others answer normally.
+    /// Fails the probes of this node until it is declared dead; the others answer normally. If its slot waits, an operator forgets it.
     pub(super) fn let_die(&mut self, n: usize) {
         let victim = self.nodes[n].me.clone();
         for _ in 0..PROBE_ROUNDS_MAX {
@@ -337,6 +337,9 @@ impl ModelCluster {
                     }
                     false => self.answer_probe(probe),
                 }
+            }
+            if self.name_node.as_ref().is_some_and(|it| it.has_failed(&victim)) {
+                self.name_node_step(Event::Forget { request: RequestId(0), id: victim.id.clone() });
             }
             if self.history.dead.contains(&victim) {
                 return;

@@ -19,7 +19,7 @@ impl TestCluster {
 
     /// Returns whether a node has failed its health check, and stays a member because slots wait for it.
     pub(super) fn has_failed(&self, name: &str) -> bool {
-        self.coordinator.cluster.standing(&self.node(name).id) == Some(state::Standing::Failed)
+        self.coordinator.has_failed(&self.node(name))
     }
 
     /// Waits until slots wait for a node, and then gives the node up.
