@@ -90,7 +90,7 @@ impl Collector {
     pub(crate) async fn poll_datanodes(&self) {
         loop {
             let next_sample = sleep(SAMPLE_INTERVAL);
-            let nodes = self.state.lock().nodes().to_vec();
+            let nodes = self.state.lock().nodes_to_poll();
             let mut queries =
                 stream::iter(nodes).map(|it| self.report(it)).buffer_unordered(QUERIES_MAX);
             let mut reports = BTreeMap::new();
@@ -119,7 +119,7 @@ impl Collector {
     /// Keeps the analysis up to date while a browser shows the dashboard, and never returns.
     pub(crate) async fn poll_analysis(&self) {
         loop {
-            let mut nodes = self.state.lock().nodes().to_vec();
+            let mut nodes = self.state.lock().nodes_to_poll();
             nodes.retain(|node| node.slots + node.replica_slots > 0);
             if nodes.is_empty() || !self.state.lock().is_watched(clock::boot_millis()) {
                 self.state.lock().analysis = None;

@@ -94,6 +94,12 @@ impl DashboardState {
         self.overview.as_ref().map_or(&[], |it| &it.nodes)
     }
 
+    /// Returns the nodes that may be asked for key names: none while the leader is silent, because the cluster may have got a password.
+    pub(crate) fn nodes_to_poll(&self) -> Vec<NodeRow> {
+        let may_be_outdated = self.error.is_some() && self.access().is_open;
+        if may_be_outdated { Vec::new() } else { self.nodes().to_vec() }
+    }
+
     pub(crate) fn set_overview(&mut self, mut overview: Overview, now_ms: u64) {
         // Not shown, so not sent to browsers.
         overview.status.settings.clear();

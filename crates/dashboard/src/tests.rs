@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::*;
 use crate::events::EventKind;
-use crate::state::{HISTORY_BYTES_MAX, PAGE_BYTES_MAX, SampleHistory};
+use crate::state::{DashboardState, HISTORY_BYTES_MAX, PAGE_BYTES_MAX, SampleHistory};
 use crate::throttle::{ADDRESSES_MAX, BURST_MAX, PasswordThrottle, REFILL_MS};
 
 const SECRET: &str = "the secret of this cluster";
@@ -165,6 +165,22 @@ fn overview(generation: u64, lost_slots: &[usize]) -> Overview {
     let mut overview: Overview = serde_json::from_value(document).expect("valid");
     overview.status.replication.replicas = 1;
     overview
+}
+
+#[test]
+fn an_open_dashboard_asks_for_no_key_names_while_the_leader_is_silent() {
+    let node = json!({
+        "id": "a", "state": "active", "slots": 1, "keys": 0, "memory_bytes": 0, "connections": 0, "connected": true, "weight": 1,
+        "pid": 1, "incarnation": "00", "client": "", "cluster": "", "peer": "", "drain": "",
+    });
+    let nodes = vec![serde_json::from_value(node).expect("valid")];
+    let mut state = DashboardState::default();
+    state.set_overview(Overview { nodes, ..overview(1, &[]) }, 0);
+    assert_eq!(state.nodes_to_poll().len(), 1);
+    state.error = Some("no leader is known".to_owned());
+    assert!(state.nodes_to_poll().is_empty());
+    state.leader_access = Some(ClusterAccess::default());
+    assert_eq!(state.nodes_to_poll().len(), 1);
 }
 
 #[test]

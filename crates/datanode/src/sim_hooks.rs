@@ -252,10 +252,11 @@ impl NodeInspector {
     pub fn has_kept_keys(&self, slot: Slot) -> bool {
         self.0.upgrade().is_some_and(|node| {
             let mut guard = node.slots.keyspace().lock(slot);
-            !guard.is_checked_out()
-                && guard.companion().serves()
-                && node.memory.protection_for(&guard.entries()) != ProtectedSlots::NONE
-                && !node.durability.protection.is_unconfirmed()
+            if guard.is_checked_out() || !guard.companion().serves() {
+                return false;
+            }
+            let needed = node.memory.protection_for(&guard.entries());
+            needed != ProtectedSlots::NONE && !node.durability.protection.holds_writes(needed)
         })
     }
 

@@ -263,7 +263,11 @@ impl FaultInjector {
                 true
             }
             FaultKind::Crash if world.persistence.is_none() => {
-                self.crash(sim, world, node_host(node), &node_name(node), until)
+                let has_crashed = self.crash(sim, world, node_host(node), &node_name(node), until);
+                if has_crashed && self.random.percent(70) {
+                    outage::refuse_connections(sim, world, node);
+                }
+                has_crashed
             }
             FaultKind::Crash
             | FaultKind::PowerLoss

@@ -259,7 +259,13 @@ impl Simulation<'_> {
     /// Starts a DataNode on a new host.
     pub(crate) fn start_node(&mut self, index: usize) {
         let world = Rc::clone(&self.world);
-        self.sim.host(node_name(index), move || world::datanode(Rc::clone(&world), index));
+        self.sim.host(node_name(index), move || {
+            let world = (!world.boots_without_process.take()).then(|| Rc::clone(&world));
+            async move {
+                let Some(world) = world else { return std::future::pending().await };
+                world::datanode(world, index).await
+            }
+        });
         self.nodes.push(index);
     }
 

@@ -66,6 +66,8 @@ pub(crate) struct SimCluster {
     pub(crate) objects: RefCell<ObjectHistory>,
     /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
     pub(crate) hit: RefCell<BTreeSet<String>>,
+    /// Whether the next host that starts runs no DataNode, so that it refuses connections.
+    pub(crate) boots_without_process: Cell<bool>,
     /// The hosts whose DataNodes have ever opened their ports.
     pub(crate) joined: RefCell<BTreeSet<u32>>,
     /// The DataNodes whose processes a fault has killed, with the time.
@@ -191,6 +193,7 @@ impl SimCluster {
             entry_nodes: RefCell::new((0..initial_nodes).collect()),
             settings: RefCell::default(),
             stop: Cell::new(false),
+            boots_without_process: Cell::new(false),
             stable_since: RefCell::default(),
             listings: RefCell::default(),
             settled: Cell::new(None),

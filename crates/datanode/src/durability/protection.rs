@@ -139,6 +139,12 @@ impl Protection {
         self.stream.backlog_bytes() > 0
     }
 
+    /// Returns whether the writes that need these slots protected may still wait for a report.
+    #[cfg(annulet_sim)]
+    pub(crate) fn holds_writes(&self, slots: ProtectedSlots) -> bool {
+        self.is_unconfirmed() && !self.state.lock().confirmed.includes(slots)
+    }
+
     /// Fails the replies that wait for a report, until the next confirmation.
     pub(crate) fn time_out(&self) {
         self.gate.note_unresponsive(&self.stream);

@@ -167,9 +167,9 @@ impl Replication {
         self.is_sync.load(SeqCst) && !self.streams.load().is_empty()
     }
 
-    /// Returns whether forwarded requests are retried if their answers are lost. This requires replication to be enabled and in sync mode.
+    /// Returns whether each slot should have a synchronous replica.
     #[inline]
-    pub(crate) fn allows_retries(&self) -> bool {
+    pub(crate) fn has_sync_replicas(&self) -> bool {
         self.is_enabled() && self.is_sync.load(Relaxed)
     }
 

@@ -36,13 +36,11 @@ use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::slots::paused::PauseMode;
 use crate::state::stats::{CallReport, Completion};
 
-/// How long a request waits here before its sender has to repeat it, in milliseconds: no timer needs to run for longer.
-pub(crate) const TURN_MS: u64 = 3_600_000;
 /// How often a request is tried although no command has changed its keys: they may have expired or been flushed. The node of the
 /// client is told as often that the request still waits.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The outcome of waiting for [`TURN_MS`] at most.
+/// The outcome of one turn of waiting.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum WaitOutcome<R = Completion> {
     /// The command has its reply.

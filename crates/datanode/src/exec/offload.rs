@@ -201,10 +201,11 @@ fn run_checked_out(
         match guard.check_in(entries) {
             Ok(()) => {
                 // A replica that `min-replicas-to-write` needs may have been removed while the command ran.
-                if node.durability.replication.lacks_replicas(guard.slot())
-                    && guard.sequence() != sequence_before
-                    && node.topology.view().policy().is_sync()
-                {
+                let lacks_replicas = node.durability.replication.lacks_replicas(guard.slot())
+                    && node.topology.view().policy().is_sync();
+                // The slots of a node that was cut off meanwhile may have another owner soon (R15).
+                let is_cut_off = node.network.lease.is_cut_off.load(Relaxed);
+                if guard.sequence() != sequence_before && (lacks_replicas || is_cut_off) {
                     invocation.wait_for_ticket(Ticket::revoked());
                 }
                 guards.push(guard);

@@ -29,7 +29,8 @@ use super::link::wire::forward::{Decoded, ForwardRequest, is_binary};
 use super::link::wire::{CallFrame, LIMITS, parse_request};
 use super::requests::probe::answer_probe;
 use crate::blocked_clients::{BlockedRequest, PopLease};
-use crate::exec::blocking::{self, CHECK_INTERVAL, TURN_MS};
+use crate::durability::dedup::LONG_POLL_MS_MAX;
+use crate::exec::blocking::{self, CHECK_INTERVAL};
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::pubsub::broker::MessageBatch;
@@ -288,7 +289,7 @@ fn block(
     let slots = slots_of(spec, db, args.as_args());
     let &[slot] = &slots[..] else { return None };
     let node = Arc::clone(node);
-    let budget_ms = budget_ms.min(TURN_MS);
+    let budget_ms = budget_ms.min(LONG_POLL_MS_MAX);
     let origin = deferred.caller().filter(|caller| node.topology.view().knows(caller)).cloned();
     let dedup = decode_id(ids, deferred.origin(), 0, 1);
     // The sender waits for the budget and its timeout, and backpressure can keep the request here for longer.

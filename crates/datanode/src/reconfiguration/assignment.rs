@@ -185,7 +185,10 @@ pub(crate) fn assign_slot(
         }
     }
     let is_replica = decision.role == Role::Replica;
-    if !had_copy || dropped.is_some() || was_owner && is_replica {
+    // An asynchronous replica may lack the record of a write that other clients have seen.
+    let may_lack_writes =
+        effects.contains(&SlotEffect::Fence) && !node.durability.replication.has_sync_replicas();
+    if !had_copy || dropped.is_some() || was_owner && is_replica || may_lack_writes {
         node.durability.dedup.note_new_copy(slot, version);
     }
     if !guard.companion().may_write() {

@@ -220,10 +220,11 @@ mod tests {
             ("user default on nopass allkeys allchannels allcommands", true, 0),
             ("user app on >a >b ~* &* +@all", true, 2),
             ("user default on >a ~* &* +@all", false, 1),
-            ("user default on nopass ~* &* +@all -keys", false, 0),
+            ("user default on nopass ~* &* +@all -keys", true, 0),
+            ("user default on nopass ~* &* +@all -keys\nuser app on >a ~* +get", false, 0),
             ("user default off nopass ~* &* +@all\nuser nopass on >a ~* &* +@all", false, 1),
             ("user default on >a ~a* &* +@all\nuser app off >a ~* &* +@all", false, 0),
-            ("user default on nopass (~* &* +@all) (~a +get)", false, 0),
+            ("user default on nopass (~* &* +@all) (~a +get)\nuser app on >a", false, 0),
         ] {
             let access = access(to_settings(&users(file)));
             assert_eq!(

@@ -48,6 +48,8 @@ const DEFRAG_MS_MAX: u64 = 3_600_000;
 const IDLE_ROUNDS_PER_MEASUREMENT: u32 = 50;
 /// Rounds of expiry between two measurements.
 const ROUNDS_PER_MEASUREMENT: u32 = 10;
+/// Rounds of expiry between two searches for old deduplication records.
+const ROUNDS_PER_DEDUP_EXPIRY: u32 = 10 * ROUNDS_PER_MEASUREMENT;
 /// The sizes are measured early if the keys have grown or shrunk by 1/32 of `maxmemory`.
 const RESIZE_SHARE: u64 = 32;
 /// How long the watchers (WATCH) of a node stay after it has left, in milliseconds: a drained node still finishes the
@@ -133,6 +135,12 @@ pub(crate) async fn run(node: Arc<Node>) {
             node.slots.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
             defrag_if_due(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
+            if round % ROUNDS_PER_DEDUP_EXPIRY == 0 {
+                let view = node.topology.view();
+                let is_member =
+                    |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
+                node.durability.dedup.expire(now, view.version(), is_member);
+            }
         }
     }
 }

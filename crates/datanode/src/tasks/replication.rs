@@ -37,7 +37,7 @@ use crate::reconfiguration::assignment;
 use crate::util::notify;
 use crate::util::socket::Socket;
 
-/// How often old deduplication records are dropped, in milliseconds.
+/// How often the state of nodes that have left is dropped, in milliseconds.
 const EXPIRY_INTERVAL_MS: u64 = 10_000;
 /// How long sending a tail to another replica may take.
 const TAIL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,11 +101,8 @@ async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipi
     Some(())
 }
 
-/// Drops old deduplication records, and what is kept for nodes that have left the cluster.
+/// Drops what is kept for nodes that have left the cluster.
 fn prune_expired_state(node: &Node) {
-    let view = node.topology.view();
-    let is_member = |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
-    node.durability.dedup.expire(clock::boot_millis(), view.version(), is_member);
-    node.durability.replica.prune_former_owners(&view);
+    node.durability.replica.prune_former_owners(&node.topology.view());
     node.pubsub.prune_former_owners();
 }

@@ -55,12 +55,15 @@ fn check_directory(directory: &Path) -> io::Result<()> {
 
 /// Returns the first file that exists in a directory of this user.
 fn find(directories: &[PathBuf]) -> Result<Option<PathBuf>, SecretError> {
-    for directory in directories.iter().filter(|it| check_directory(it).is_ok()) {
+    for directory in directories {
         let path = directory.join(FILE_NAME);
-        match fs::metadata(&path) {
-            Ok(file) if file.mode() & 0o077 == 0 => return Ok(Some(path)),
-            Ok(_) => return Err(SecretError::Exposed(path)),
-            Err(_) => {}
+        let Ok(file) = fs::metadata(&path) else { continue };
+        match check_directory(directory) {
+            Ok(()) if file.mode() & 0o077 == 0 => return Ok(Some(path)),
+            Ok(()) => return Err(SecretError::Exposed(path)),
+            Err(error) => {
+                tracing::warn!("the secret in {} is ignored: {error}", directory.display())
+            }
         }
     }
     Ok(None)

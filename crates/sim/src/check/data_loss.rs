@@ -16,8 +16,8 @@ use crate::disk::{DiskContent, SlotReset};
 use crate::world::{SimCluster, host_name};
 
 /// Whether a slot was allowed to become empty. Every node with a copy must have crashed, or been given up by `FORGET`. Without replicas
-/// it is also enough that the slot had no key which the eviction policy keeps (R33), or that the NameNode's store was restored from a
-/// backup. With data directories it was never allowed. A fork excuses it in any case.
+/// it is also enough that a fault has affected the owner, if the slot had no key which the eviction policy keeps (R33), or the NameNode's
+/// store was restored from a backup. With data directories it was never allowed. A fork excuses it in any case.
 fn is_excused(world: &SimCluster, content: &DiskContent, reset: &SlotReset) -> bool {
     let has_crashed =
         |node: &NodeRef| world.crashed.borrow().get(node).is_some_and(|at| *at <= reset.at);
@@ -25,7 +25,9 @@ fn is_excused(world: &SimCluster, content: &DiskContent, reset: &SlotReset) -> b
     match reset.holders.as_slice() {
         _ if content.forks.get(&reset.slot).is_some_and(|at| *at <= reset.at) => true,
         _ if world.persistence.is_some() => false,
-        [_] if reset.replicas == 0 && (!reset.had_kept_keys || content.has_restored_backup) => true,
+        [owner] if reset.replicas == 0 && (!reset.had_kept_keys || content.has_restored_backup) => {
+            world.hit.borrow().contains(&host_name(owner))
+        }
         holders => holders.iter().all(|node| has_crashed(node) || is_forgotten(node)),
     }
 }

@@ -32,6 +32,13 @@ pub(super) struct PendingOutage {
     lasts: Duration,
 }
 
+/// Lets the host of a DataNode that has just crashed run on without it. Otherwise the host is silent, like a container that has ended.
+pub(super) fn refuse_connections(sim: &mut Sim<'_>, world: &SimCluster, node: usize) {
+    world.boots_without_process.set(true);
+    sim.bounce(node_name(node));
+    assert!(!world.boots_without_process.get(), "the host has started");
+}
+
 impl FaultInjector {
     /// Schedules the outage of a node, or of several with it. False if one is pending for that node.
     pub(super) fn schedule_outage(
@@ -158,9 +165,11 @@ impl FaultInjector {
         let host = node_host(node);
         check::note_outage(world, host, is_power_loss, sim.elapsed());
         with_disk(host, |disk| disk.halt());
-        self.crash(sim, world, host, &node_name(node), until);
+        let has_crashed = self.crash(sim, world, host, &node_name(node), until);
         if is_power_loss {
             with_disk(host, |disk| disk.lose_power());
+        } else if has_crashed {
+            refuse_connections(sim, world, node);
         }
     }
 

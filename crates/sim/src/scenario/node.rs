@@ -235,6 +235,7 @@ impl Node {
     /// Pauses the process, as SIGSTOP does.
     pub(super) fn pause(self) {
         tracing::warn!(node = self.name(), "the scenario pauses a process");
+        runner::with(|it| it.world.hit.borrow_mut().insert(self.name()));
         sim::pause(self.host());
     }
 
@@ -260,6 +261,7 @@ impl Node {
     /// Drops all packets between this host and another one, until [`cluster::heal`].
     pub(super) fn partition_from(self, other: Self) {
         tracing::warn!(one = self.name(), other = other.name(), "the scenario makes a partition");
+        runner::with(|it| it.world.hit.borrow_mut().extend([self.name(), other.name()]));
         runner::with(|it| it.faults.partition(&it.sim, &self.name(), &other.name()));
     }
 

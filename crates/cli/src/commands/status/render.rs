@@ -2,7 +2,7 @@
 
 use annulet_cluster::coordinator::{
     DatabaseRow, FaultTolerance, KeyTotal, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus,
-    Status,
+    SILENCE_MS, Status,
 };
 use annulet_cluster::message::{HotKey, MemberState, Traffic};
 use annulet_ring::{SLOT_COUNT, ShardedDatabases};
@@ -347,11 +347,14 @@ fn table(nodes: &[NodeRow], style: Style) -> String {
     table.render(style)
 }
 
-/// Returns the state of a node, highlighted if the NameNode has no link to it or it is unhealthy.
+/// Returns the state of a node, highlighted if the NameNode does not hear from it or it is unhealthy.
 fn state(node: &NodeRow) -> Cell {
     let state = node.state.as_str();
     if !node.connected {
         return Cell::coloured(format!("{state}, no link"), Colour::Red);
+    }
+    if node.heartbeat_age_ms.is_some_and(|age_ms| age_ms > SILENCE_MS) {
+        return Cell::coloured("silent", Colour::Red);
     }
     if node.is_demoted {
         return Cell::coloured("demoted", Colour::Red);
@@ -419,6 +422,13 @@ mod tests {
         let nodes = nodes(&[("127.0.0.1:7001", "active", 16384, 100, false)]);
         let text = render(&status, &nodes, Style::PLAIN);
         assert!(text.ends_with("  - the store is stale\n"), "{text}");
+    }
+
+    #[test]
+    fn a_node_whose_heartbeats_have_stopped_is_not_shown_as_active() {
+        let mut nodes = nodes(&[("a", "active", 16384, 100, true)]);
+        nodes[0].heartbeat_age_ms = Some(SILENCE_MS + 1);
+        assert!(table(&nodes, Style::PLAIN).contains("a     silent"));
     }
 
     #[test]

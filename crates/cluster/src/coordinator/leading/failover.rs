@@ -65,7 +65,8 @@ pub(crate) fn handle_failure(leader: &mut Leader<'_>, now_ms: u64, id: &NodeId, 
         leader.abort_migrations_of(&node);
     }
     if let Some(member) = leader.cluster.members.get(id).filter(|_| !lost.is_empty()).cloned() {
-        let text = format!("{node}: still silent; {} of its slots wait on", awaited.len());
+        let text =
+            format!("{node}: still silent; {} of its slots keep waiting for it", awaited.len());
         record_loss(leader.cluster, text, &member, &lost, 0);
         leader.abort_where(|batch| batch.slots.intersects(&lost));
         assign_to_successors(leader, &lost);

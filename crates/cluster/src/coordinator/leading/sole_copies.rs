@@ -31,14 +31,14 @@ pub(super) enum ProcessState {
 
 /// Returns what is known about the process of a member that has failed its health check.
 ///
-/// Neither silence nor a refused connection proves anything, because a firewall can cause both. But only the end of a process closes its
-/// control link in order and unannounced. No firewall is assumed within one machine.
+/// When a process ends, its kernel closes the control link and refuses the probes. Only both together are proof, because a proxy can
+/// close a link, and a firewall can refuse a connection. No firewall is assumed within one machine.
 pub(super) fn process_state(cluster: &Cluster, now_ms: u64, member: &Member) -> ProcessState {
     let Some(check) = &member.health_check else { return ProcessState::Silent };
-    let is_refused_locally =
-        check.has_proof() && is_loopback(&member.info.addresses.peer) == Some(true);
-    let has_ended = member.link.is_none() && (member.has_closed_link || is_refused_locally);
-    // A proxy between the node and the NameNode can close the link too.
+    let is_local = is_loopback(&member.info.addresses.peer) == Some(true);
+    let has_ended =
+        member.link.is_none() && check.has_proof() && (member.has_closed_link || is_local);
+    // The process may still reach other members, which get the time to say so.
     let decided_ms = last_sign_ms(member)
         + peer_renewal_delay_ms(cluster.policy(), cluster.options.heartbeat_ms)
         + RENEWAL_REPORT_MS;

@@ -87,15 +87,22 @@ fn a_firewall_that_refuses_connections_proves_nothing() {
 }
 
 #[test]
+fn a_proxy_that_closes_the_link_of_a_silent_node_proves_nothing() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    let owned = world.owned("c");
+    world.cut_off("c");
+    world.disconnect("c");
+    world.run(30_000);
+    assert_eq!(world.owned("c"), owned);
+}
+
+#[test]
 fn a_link_that_is_closed_for_a_reconnection_proves_nothing() {
     let mut world = TestCluster::of(&["a", "b", "c", "d"]);
     let owned = world.owned("c");
     world.process("c").load.is_reconnecting = true;
     world.run(HEARTBEAT_MS);
-    for name in ["c", "d"] {
-        world.cut_off(name);
-        world.disconnect(name);
-    }
+    ["c", "d"].into_iter().for_each(|name| world.kill(name));
     world.run(30_000);
     assert_eq!((world.owned("c"), world.state("d")), (owned, None));
 }

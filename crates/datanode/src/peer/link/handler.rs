@@ -31,8 +31,8 @@ pub(crate) trait ResponseHandler {
     /// until the answer comes. The handler must not use the link meanwhile.
     fn note_overdue(&self) {}
 
-    /// Returns whether the request can be sent again although it may have run. If not, it waits for its answer until its deadline,
-    /// even if the link is silent. The handler must not use the link meanwhile.
+    /// Returns whether the request is sent again as soon as the link falls silent. If not, it waits for its answer until its deadline,
+    /// or until the link breaks. The handler must not use the link meanwhile.
     fn is_repeatable(&self, _token: usize) -> bool {
         true
     }

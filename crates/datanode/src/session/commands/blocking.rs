@@ -17,8 +17,8 @@ use bytes::BytesMut;
 use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
 use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
-use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
-use crate::exec::call::{RequestHead, outcome_unknown, slots_of};
+use crate::exec::blocking::{CHECK_INTERVAL, WaitOutcome};
+use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
 use crate::peer::{POP_LEASE_END_MS, PeerResponse, long_poll};
 use crate::session::barrier;
@@ -133,7 +133,6 @@ async fn run(
             _ if shared.local_retry(command.reply_index).is_some() => 0,
             // The first poll returns at once with the ID that `$` stands for. A retry after a broken link or a failover needs it.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
-            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
             _ => LONG_POLL_MS_MAX,
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
@@ -328,12 +327,9 @@ async fn ask(
     let deadline =
         clock::boot_millis() + keepalive_ms + shared.node.settings.initial.forward_timeout_ms;
     let mut request_id = 0;
-    let sent = shared.retryable_send_time();
-    let ids = sent
-        .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
-        .unwrap_or_default();
-    shared.debug_assert_retries_have_ids([command.reply_index], &ids);
-    let is_repeatable = sent.is_some() || !head.spec.is_write();
+    let sent = shared.send_time();
+    let ids = shared.encode_ids(sent, std::iter::once(command.reply_index));
+    let is_repeatable = shared.retries_writes_on_silence() || !head.spec.is_write();
     let answer = long_poll(&route.owner, deadline, is_repeatable, |id, out| {
         request_id = id;
         BlockRequest {
@@ -360,9 +356,6 @@ async fn ask(
         PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
             // The link is closed, or has queued a `DROP` for the poll, which its later timestamps cannot overtake.
             lease_end_ms.set(clock::boot_millis() + POP_LEASE_END_MS);
-            let Some(sent) = sent else {
-                return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
-            };
             shared.note_in_doubt(command.reply_index, head.spec, sent, &reason);
             // The retry gets the whole timeout, even if an earlier poll has failed too.
             retry.renew();

@@ -32,14 +32,15 @@ pub(crate) type InDoubtRequests = BTreeMap<ReplyIndex, InDoubtRequest>;
 
 impl ConnectionState {
     /// Returns the current time and topology version, to be attached to a forwarded request. The slot's owner needs them to
-    /// deduplicate a retry. Returns `None` if the request would not be retried anyway.
-    pub(crate) fn retryable_send_time(&self) -> Option<SendTime> {
-        let is_retryable =
-            self.node.durability.replication.allows_retries() || self.in_doubt.borrow().is_some();
-        is_retryable.then(|| SendTime {
-            topology: self.node.topology.view().version(),
-            boot_ms: clock::boot_millis(),
-        })
+    /// deduplicate a retry.
+    pub(crate) fn send_time(&self) -> SendTime {
+        SendTime { topology: self.node.topology.view().version(), boot_ms: clock::boot_millis() }
+    }
+
+    /// Returns whether a write is retried as soon as its link falls silent, because a replica may have its outcome. Otherwise only the
+    /// owner has it. The write then waits until the link breaks, because the owner stores no large reply for a retry.
+    pub(crate) fn retries_writes_on_silence(&self) -> bool {
+        self.node.durability.replication.has_sync_replicas()
     }
 
     /// Encodes an id for each command that is about to be forwarded, so that the receiving node can recognise a retry and not run it

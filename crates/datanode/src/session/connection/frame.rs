@@ -61,8 +61,8 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) unsettled: usize,
     /// True once this batch of commands has been handed out for sending. No command is added after that.
     pub(crate) sent: bool,
-    /// The time at which this batch of commands was sent. It is `None` if the batch is unsent, or if its commands cannot be retried
-    /// after a failover.
+    /// The time at which this batch of commands was sent. It is `None` if the batch is unsent, or needs no ids because it only
+    /// reads.
     pub(crate) retryable_since: Option<SendTime>,
     /// True if every command of this batch is a read that [may be coalesced](Spec::is_coalescable).
     pub(crate) only_reads: bool,

@@ -47,7 +47,6 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>, window: SendWindow) {
     let nodes = shared.routing.worker.routes.borrow().member_count();
     let in_flight_max = nodes.clamp(*FRAMES_IN_FLIGHT.start(), *FRAMES_IN_FLIGHT.end());
     let now_ms = clock::boot_millis();
-    let send_time = shared.retryable_send_time();
     let is_in_doubt = shared.in_doubt.borrow().is_some();
     let mut order = shared.order();
     let mut forwarded = 0;
@@ -59,8 +58,8 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>, window: SendWindow) {
     {
         forwarded += frame.commands.len() as u64;
         // Reads are simply repeated, so a frame without a write needs no ids, unless it repeats a command that is in doubt.
-        frame.retryable_since =
-            send_time.filter(|_| is_in_doubt || frame.commands.iter().any(|it| it.spec.is_write()));
+        let needs_ids = is_in_doubt || frame.commands.iter().any(|it| it.spec.is_write());
+        frame.retryable_since = needs_ids.then(|| shared.send_time());
         let link = &frame.owner;
         let delay_ms = (link.queue_delay.millis(now_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
         let outgoing = OutgoingFrame { connection: Rc::clone(shared), id };

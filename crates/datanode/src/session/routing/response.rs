@@ -49,7 +49,7 @@ impl ResponseHandler for ConnectionState {
     fn is_repeatable(&self, id: usize) -> bool {
         let order = self.order();
         order.frame(id).is_none_or(|frame| {
-            frame.retryable_since.is_some()
+            self.retries_writes_on_silence()
                 || frame.commands.iter().all(|it| it.settled || !it.spec.is_write())
         })
     }
@@ -214,7 +214,7 @@ impl ConnectionState {
     }
 
     /// Handles a batch of forwarded commands whose response was lost, so that the commands may have run. Reads that are safe to repeat
-    /// are tried again. The other commands are retried if they have ids, and fail otherwise.
+    /// are tried again. The other commands are retried with their ids, unless the owner has given them up.
     fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
         self.tried_at(change(&self.node));
         let mut order = self.order();

@@ -290,7 +290,7 @@ struct SplitParts {
     finished: Signal,
     /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
-    /// Whether the parts of the current attempt may be sent again if their responses are lost.
+    /// Whether the parts of the current attempt are sent again as soon as their link falls silent.
     is_repeatable: Cell<bool>,
     /// When an owner has last said that it still works on a part, in milliseconds since boot.
     progress_ms: Cell<u64>,
@@ -340,7 +340,7 @@ impl Drop for Interest<'_> {
 /// Begins an attempt to run a multi-key command for the keys in `todo`, which are sorted by their `owners`, and sends each other owner its
 /// part. Returns the part that this node has to run, with its arguments.
 ///
-/// `ids` is the encoded request id, which keeps a retry from running twice. It is empty if a write will not be retried.
+/// `ids` is the encoded request id, which keeps a retry from running twice. It is empty for a read of several slots.
 fn send_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -350,7 +350,7 @@ fn send_parts(
     ids: &[u8],
     reply_credit: u32,
 ) -> Option<(usize, OwnedArgs)> {
-    parts.is_repeatable.set(!ids.is_empty() || !split.head.spec.is_write());
+    parts.is_repeatable.set(shared.retries_writes_on_silence() || !split.head.spec.is_write());
     let mut state = parts.state.borrow_mut();
     debug_assert_eq!(state.unfinished, 0, "a part of the previous attempt may still be answered");
     let now_ms = clock::boot_millis();

@@ -49,8 +49,8 @@ fn a_read_does_not_see_the_write_behind_it_when_both_are_in_doubt() {
     let trap = Trap::set(near, far, "FWD");
     client.send_all([format!("GET {key}"), format!("SET {key} 2")]);
     trap.wait().deliver().cut();
-    client.read().fails("TRYAGAIN");
-    client.read().fails("INDETERMINATE");
+    client.read().is("1");
+    client.read().ok();
     far.call(["GET", &key]).is("2");
 }
 

@@ -129,7 +129,7 @@ fn a_failover_at_any_step_keeps_all_keys_even_with_async_replicas() {
     keeps_all_keys_at_each_step(|victim| {
         victim.kill();
         cluster::settle();
-        victim.start();
+        victim.restart();
     });
 }
 

@@ -64,6 +64,24 @@ fn commands_scripts_and_transactions_in_doubt_run_once_at_the_same_owner() {
 }
 
 #[test]
+fn a_reset_loses_no_popped_job_without_synchronous_replicas() {
+    let [entry, owner, _] = cluster::start();
+    let key = &owner.key();
+    let other = second_key(owner, key);
+    let mut client = entry.connect();
+    for loss in [Loss::Request, Loss::Answer] {
+        owner.call(["RPUSH", key, "first", "second", "third"]).is(3);
+        loss.apply(entry, owner, "FWD", || client.send(["LPOP", key]));
+        client.read().is("first");
+        loss.apply(entry, owner, "BLOCK", || client.send(["BLPOP", key, "0"]));
+        client.read().is([key, "second"]);
+        client.call(["SET", &other, "1"]).ok();
+        loss.apply(entry, owner, "FWD", || client.send(["DEL", key, &other]));
+        client.read().is(2);
+    }
+}
+
+#[test]
 fn the_parts_of_a_split_command_in_doubt_run_once_at_the_same_owner() {
     let [entry, owner, other] = cluster::with().replicas(1).start();
     let [a, c, d] = [owner, other, entry].map(Node::key);
@@ -93,6 +111,27 @@ fn a_part_in_doubt_is_not_sent_to_another_owner() {
     client.call(format!("MSET {a} 1 {b} 1")).ok();
     failover::kill_owner_with_reply(owner, entry, &mut client, &["DEL", &a, &b]);
     client.read().fails("INDETERMINATE");
+}
+
+#[test]
+fn a_write_that_a_worker_has_seen_does_not_run_again_at_an_asynchronous_replica() {
+    let [entry, owner] = cluster::with().replicas(1).async_replication().start();
+    let key = &owner.key();
+    let [mut client, mut worker] = [entry, owner].map(Node::connect);
+    worker.send(["BLPOP", key, "0"]);
+    owner.wait_for_info("total_blocking_keys", 1);
+    // The value looks like a part of a frame, so the replica does not get its record.
+    let job = "$4\r\nTRAP\r\n";
+    let trap = Trap::set(entry, owner, "FWD");
+    client.send(["RPUSH", key, job]);
+    let request = trap.wait();
+    let trap = Trap::set(owner, entry, "TRAP");
+    let held = [request.deliver(), trap.wait()];
+    worker.read().item(1).is(job);
+    owner.kill();
+    held.into_iter().for_each(HeldFrame::cut);
+    client.read().fails("INDETERMINATE");
+    entry.call(["LLEN", key]).is(0);
 }
 
 #[test]

@@ -26,8 +26,8 @@ pub(super) struct WriteDoubts<'a> {
     /// The index in the ids. The owners keep their records until the connection has answered the request with this index.
     index: ReplyIndex,
     has_one_slot: bool,
-    /// When the current attempt was sent. It is `None` if the attempt has no id.
-    sent: Option<SendTime>,
+    /// When the current attempt was sent.
+    sent: SendTime,
     /// The [number](crate::durability::dedup::RequestId::part) of the parts of the current attempt.
     part: u64,
     lost: Option<LostParts>,
@@ -55,7 +55,7 @@ impl<'a> WriteDoubts<'a> {
         };
         let index = target.map_or_else(next_index, |it| it.index);
         let has_one_slot = target.is_some_and(|it| it.has_one_slot);
-        Self { shared, spec, index, has_one_slot, sent: None, part: 0, lost: None }
+        Self { shared, spec, index, has_one_slot, sent: SendTime::default(), part: 0, lost: None }
     }
 
     /// Removes the keys for the next attempt from `todo`, and returns them. While parts are in doubt, these are only their keys.
@@ -76,24 +76,23 @@ impl<'a> WriteDoubts<'a> {
         owners: &[(SlotOwner, Range<usize>)],
     ) -> Result<EncodedIds, Error> {
         let shared = self.shared;
+        let sent = shared.send_time();
+        self.sent = sent;
         if self.has_one_slot {
-            self.sent = shared.retryable_send_time();
-            let ids = self.sent.map(|sent| shared.encode_ids(sent, std::iter::once(self.index)));
-            let ids = ids.unwrap_or_default();
-            shared.debug_assert_retries_have_ids([self.index], &ids);
-            return Ok(ids);
+            return Ok(shared.encode_ids(sent, std::iter::once(self.index)));
         }
-        self.sent = self.spec.is_write().then(|| shared.retryable_send_time()).flatten();
+        if !self.spec.is_write() {
+            return Ok(EncodedIds::new());
+        }
         if let Some(lost) = &self.lost {
             let is_unchanged = owners.iter().all(|(owner, range)| {
                 let SlotOwner::Remote(route) = owner else { return false };
                 keys[range.clone()].iter().all(|key| lost.keys.get(key) == Some(route.owner.peer()))
             });
-            if !is_unchanged || self.sent.is_none() {
+            if !is_unchanged {
                 return Err(self.unknown(&lost.reason));
             }
         }
-        let Some(sent) = self.sent else { return Ok(EncodedIds::new()) };
         if self.lost.is_none() {
             self.part = shared.node.durability.dedup.new_part();
         }
@@ -112,7 +111,7 @@ impl<'a> WriteDoubts<'a> {
     /// Notes that the response of `owner` to the part with these `keys` was lost in the current attempt.
     ///
     /// # Errors
-    /// Fails if the part is a write that has no id, or if no retry `may_succeed`.
+    /// Fails if the part is a write, and no retry `may_succeed`.
     pub(super) fn note_lost(
         &mut self,
         owner: &SlotOwner,
@@ -123,15 +122,15 @@ impl<'a> WriteDoubts<'a> {
         if !self.spec.is_write() {
             return Ok(());
         }
-        let (Some(sent), SlotOwner::Remote(route), true) = (self.sent, owner, may_succeed) else {
+        let (SlotOwner::Remote(route), true) = (owner, may_succeed) else {
             return Err(self.unknown(reason));
         };
         if self.has_one_slot {
-            self.shared.note_in_doubt(self.index, self.spec, sent, reason);
+            self.shared.note_in_doubt(self.index, self.spec, self.sent, reason);
             return Ok(());
         }
         let earlier = self.lost.take();
-        let attempts = LostAttempts::add(earlier.as_ref().map(|it| it.attempts), sent);
+        let attempts = LostAttempts::add(earlier.as_ref().map(|it| it.attempts), self.sent);
         let mut all_keys = earlier.map(|it| it.keys).unwrap_or_default();
         all_keys.extend(keys.iter().map(|key| (*key, route.owner.peer().clone())));
         self.lost = Some(LostParts { attempts, keys: all_keys, reason: reason.to_owned() });
