@@ -318,6 +318,9 @@ impl Memory {
         let eviction = &self.evictions[kind as usize];
         eviction.policy.store(policy as u8, Relaxed);
         eviction.backoff_until_ms.store(0, Relaxed);
+        for stream in self.durability.replication.streams().iter() {
+            stream.memory.set_can_evict(kind, true);
+        }
         self.slots.keyspace().track_frequency(kind, policy.is_lfu());
         self.update_evictable_keys();
     }

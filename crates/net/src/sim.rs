@@ -151,7 +151,7 @@ pub fn set_drift_ppm(number: u32, drift_ppm: i64) {
     });
 }
 
-/// Pauses the process of a host: its sockets and [`pausable`] futures wait, and its boot clock stands still.
+/// Pauses the process of a host: its sockets and [`pausable`] futures wait, and its clocks stand still.
 pub fn pause(number: u32) {
     let pause = Pause { since: elapsed(), wakers: Vec::new() };
     PAUSED.with_borrow_mut(|paused| {
@@ -159,7 +159,7 @@ pub fn pause(number: u32) {
     });
 }
 
-/// Ends the pause of a host's process, if any. Its boot clock jumps to the present.
+/// Ends the pause of a host's process, if any. Its clocks jump to the present.
 pub fn resume(number: u32) {
     if let Some(pause) = PAUSED.with_borrow_mut(|paused| paused.remove(&number)) {
         pause.wakers.into_iter().for_each(Waker::wake);
@@ -223,8 +223,13 @@ pub(crate) fn random_u64() -> u64 {
         .unwrap_or_else(|| OUTSIDE.with_borrow_mut(Random::next_u64))
 }
 
+/// Returns the virtual time that the current process sees. Its timers run during a pause, and must not notice that time passes.
+fn process_time() -> Duration {
+    with_pause(|pause| pause.since).unwrap_or_else(elapsed)
+}
+
 pub(crate) fn uptime() -> Duration {
-    let now = with_pause(|pause| pause.since).unwrap_or_else(elapsed);
+    let now = process_time();
     let clock = DRIFTING.with_borrow(|clocks| match clocks.is_empty() {
         true => None,
         false => clocks.get(&host()).copied(),
@@ -233,7 +238,7 @@ pub(crate) fn uptime() -> Duration {
 }
 
 pub(crate) fn unix_micros() -> u64 {
-    (EPOCH_MICROS + elapsed().as_micros() as u64).saturating_add_signed(skew_ms() * 1000)
+    (EPOCH_MICROS + process_time().as_micros() as u64).saturating_add_signed(skew_ms() * 1000)
 }
 
 pub(crate) fn disk_latency() -> Duration {

@@ -445,6 +445,7 @@ pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
 pub(crate) fn start_over(node: &Node) -> Vec<DetachedEntries> {
     let _one_at_a_time = node.topology.configuring.lock();
     node.topology.renew_incarnation();
+    node.acl.may_be_outdated.store(true, SeqCst);
     node.lifecycle.deposed.send_replace(());
     node.network.unreachable.clear();
     let mut dropped = Vec::new();

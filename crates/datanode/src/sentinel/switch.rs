@@ -5,7 +5,8 @@
 //!
 //! 1. It stops the connections from the clients' addresses, and answers the commands that have started.
 //! 2. It tells all Sentinel ports to hold their answers to these clients, and stores the new masters. Each port then answers with the
-//!    new master, and sends `+switch-master`. So no port names the old master after another port has named the new one.
+//!    new master, and sends `+switch-master`. So no port that has got the announcement names the old master after
+//!    another port has named the new one.
 //! 3. It closes the stopped connections. They never run a command again, because a client may learn of the switch at any later time.
 //!
 //! This runs on every node, because a master needs no Sentinel port of its own.

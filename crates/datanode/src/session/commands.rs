@@ -15,6 +15,7 @@ pub(super) mod keyless;
 pub(super) mod local;
 pub(super) mod mode_switch;
 pub(super) mod monitor;
+pub(super) mod node_lease;
 pub(super) mod persistence;
 pub(super) mod scan;
 pub(super) mod scatter_gather;

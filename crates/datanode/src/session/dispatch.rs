@@ -12,7 +12,7 @@ use super::commands::tracking::ReadTracker;
 use super::commands::transaction::TransactionState;
 use super::commands::{
     acl, blocking, client_pause, cross_db_move, cross_slot, keyless, local, mode_switch, monitor,
-    scan, scatter_gather, scripts, subscriptions, tracking, transaction,
+    node_lease, scan, scatter_gather, scripts, subscriptions, tracking, transaction,
 };
 use super::connection::Connection;
 use super::connection::request::{BatchFlow, Request};
@@ -33,7 +33,7 @@ pub(super) struct RequestDispatcher {
 
 impl RequestDispatcher {
     /// Returns whether the connection's next requests may skip [`Self::dispatch_slow_path`]. They may if the client is authenticated,
-    /// has not left, has no ACL restrictions, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
+    /// has not left, has no ACL restrictions, the node has its lease, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
     #[inline]
     pub(super) fn allows_fast_path(
         &self,
@@ -49,10 +49,11 @@ impl RequestDispatcher {
             && !self.monitor_feed.has_seen_request
             && !node.pubsub.broker.has_monitors()
             && !node.clients.pause.is_on(now_micros / 1000)
+            && !node_lease::is_awaited(node, now_micros)
     }
 
     /// Runs the steps that most requests do not need, and then dispatches the request. The steps are the permission check,
-    /// the pause for a switch of a database's mode, CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
+    /// the node's lease, the pause for a switch of a database's mode, CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
     #[inline(never)]
     pub(super) fn dispatch_slow_path(
         &mut self,
@@ -70,6 +71,10 @@ impl RequestDispatcher {
             self.monitor_feed.has_seen_request = false;
             self.reject(connection, Some(spec), &error);
             return BatchFlow::Continue;
+        }
+        if node_lease::is_awaited(node, request.now_micros) && !runs_while_cut_off(node, spec) {
+            node_lease::wake_later(connection);
+            return BatchFlow::Hold;
         }
         let is_shown_later = self.transaction.includes(spec);
         if mode_switch::holds(connection, node, request)
@@ -259,14 +264,18 @@ impl RequestDispatcher {
 /// (`-CLUSTERDOWN`). Returns `None` if the command may run anyway.
 #[cold]
 fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
-    let runs = runs_while_loading(node, spec);
     match node.lifecycle.suspension.reason() {
-        // The commands of a transaction may have been queued before the suspension.
-        Some(reason) if !runs || matches!(spec.run, Run::Transaction(Transaction::Exec)) => {
-            Some(Error::ClusterDown { reason })
-        }
-        Some(_) | None => (!runs && node.lifecycle.is_loading()).then(local::loading_error),
+        Some(reason) if !runs_while_cut_off(node, spec) => Some(Error::ClusterDown { reason }),
+        Some(_) | None => (!runs_while_loading(node, spec) && node.lifecycle.is_loading())
+            .then(local::loading_error),
     }
+}
+
+/// Returns whether a command may run while this node has no lease, or has suspended its service.
+#[cold]
+fn runs_while_cut_off(node: &Node, spec: &Spec) -> bool {
+    // The commands of a transaction may have been queued earlier.
+    runs_while_loading(node, spec) && !matches!(spec.run, Run::Transaction(Transaction::Exec))
 }
 
 /// Returns whether a command may run while this node is loading its data. Such a command needs neither keys nor the rest of the

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use annulet_cluster::settings::{
     ACL, ACL_RECOVERED, ACL_WATCHERS, DEFAULT, Settings, watcher_line,
@@ -23,8 +23,11 @@ pub(crate) struct Acl {
     users: ArcSwap<Users>,
     /// Rises after each change of `users`. It is 0 until the NameNode has told the cluster's users.
     generation: AtomicU32,
-    /// The users of earlier generations may have been outdated: those of the settings, or of a stale store. `generation` publishes it.
+    /// The users of earlier generations may have been outdated: those of the settings, of a stale store, or of a node that was
+    /// declared dead. `generation` publishes it.
     first_trusted_generation: AtomicU32,
+    /// Whether the node was declared dead since it has last got the users. A change of them has not waited for it then.
+    pub(crate) may_be_outdated: AtomicBool,
     pub(crate) log: AclLog,
     /// Held by a client that changes users, so that the clients of one node do not conflict with each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
@@ -44,6 +47,7 @@ impl Acl {
             users,
             generation: 0.into(),
             first_trusted_generation: 1.into(),
+            may_be_outdated: false.into(),
             log: AclLog::default(),
             change_lock: Default::default(),
         }
@@ -110,6 +114,7 @@ impl Acl {
 /// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
 pub(crate) fn apply(acl: &Acl, settings: &Settings, clients: &Clients) {
     let version = settings.version_of(ACL);
+    let may_be_outdated = acl.may_be_outdated.swap(false, Ordering::Relaxed);
     if version == acl.users().version && !acl.is_provisional() {
         return;
     }
@@ -118,7 +123,7 @@ pub(crate) fn apply(acl: &Acl, settings: &Settings, clients: &Clients) {
         None => acl.configured.clone(),
     };
     users.version = version;
-    if settings.version_of(ACL_RECOVERED) > acl.users().version {
+    if may_be_outdated || settings.version_of(ACL_RECOVERED) > acl.users().version {
         acl.first_trusted_generation.store(acl.generation() + 1, Ordering::Relaxed);
     }
     acl.users.store(Arc::new(users));

@@ -40,6 +40,8 @@ use crate::util::rate_meter::RateMeter;
 /// cover an attempt that times out and the pause after it.
 const RETRY_FIRST_MS: u64 = 100;
 const RETRY_MAX_MS: u64 = 1_000;
+/// How long a node that has left after a drain keeps its lease, in milliseconds. It has closed its clients long before.
+const DRAINED_LEASE_MS: u64 = 3_600_000;
 /// How long the search for the leading NameNode may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_000);
 const _: () = assert!(CONNECT_TIMEOUT.as_millis() as u64 + RETRY_MAX_MS < RECOVERY_WAIT_MS);
@@ -517,6 +519,8 @@ impl ControlLink<'_> {
                 let stay = self.node.lifecycle.drain.borrow().stays();
                 self.node.lifecycle.drain.send_replace(DrainState::Drained { stay });
                 if !stay {
+                    // The node has no slots that could go elsewhere, and forwards the last commands of its clients.
+                    node_lease::extend(self.node, clock::boot_millis() + DRAINED_LEASE_MS);
                     return Err(DisconnectReason::Left);
                 }
             }

@@ -3,7 +3,7 @@
 //!
 //! | time without a lease | what clients see |
 //! |---|---|
-//! | at once | Commands on this node's slots wait, and so do PUBLISH and SUBSCRIBE. |
+//! | at once | Commands that need the cluster wait. |
 //! | [`CUT_OFF_MS`] | Subscribers and tracking clients are closed, because they miss messages. |
 //! | `forward-timeout-ms` | The node refuses all commands that need the cluster, and is not ready. |
 

@@ -25,10 +25,15 @@ pub(crate) async fn change(
     let needs_confirmation =
         ["fsync", ACL, FUNCTIONS, CLIENT_PAUSE].iter().any(|name| change.sets(name));
     let is_pause = change.sets(CLIENT_PAUSE);
+    let controls_eviction = !change.eviction_settings().is_empty();
     check_members(shared, &change).await?;
     let outcome = change_cluster(&shared.node, change).await?;
     if needs_confirmation && outcome == ChangeOutcome::Applied {
         await_members(shared, is_pause).await?;
+    } else if controls_eviction {
+        // The next write must not get `-OOM` under the old settings. A silent node does not make the change fail.
+        _ = tokio::time::timeout(Duration::from_millis(ROUND_MS), await_members(shared, false))
+            .await;
     }
     Ok(outcome)
 }

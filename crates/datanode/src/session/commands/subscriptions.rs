@@ -162,13 +162,6 @@ impl Subscriber {
     fn has_to_wait(&mut self, connection: &Connection, command: PubSub) -> bool {
         let channels = &connection.shared.node.pubsub.broker;
         match (command, &mut self.subscriptions) {
-            (PubSub::Publish(_) | PubSub::Subscribe(_), _)
-                if awaits_lease(&connection.shared.node) =>
-            {
-                barrier::wait_for(&connection.shared, None, async |shared| {
-                    shared.node.slots.wait_while(|| awaits_lease(&shared.node)).await
-                });
-            }
             (PubSub::Publish(_), _) if channels.is_full() => {
                 barrier::wait_for(
                     &connection.shared,
@@ -408,9 +401,4 @@ fn write_change(
         None => reply.null(),
     }
     reply.integer(count as i64);
-}
-
-/// Returns whether this node may be cut off from the subscribers and publishers on other nodes, and does not refuse its clients yet.
-fn awaits_lease(node: &Node) -> bool {
-    !node.network.lease.is_valid() && !node.lifecycle.suspension.is_active()
 }

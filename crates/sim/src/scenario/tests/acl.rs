@@ -137,6 +137,26 @@ fn a_user_that_was_deleted_while_a_node_was_isolated_is_gone_there_after_it_has_
 }
 
 #[test]
+fn a_node_that_was_away_when_the_password_was_set_gives_no_access_without_it() {
+    let [a, _, away] = cluster::with().replicas(1).start();
+    let key = &a.key();
+    a.call(["SET", key, "private"]).ok();
+    away.isolate();
+    away.wait_until_removed();
+    a.call("CONFIG SET requirepass pw").ok();
+    let [mut idle, mut reader] = [away, away].map(Node::connect);
+    // The node reaches the owner again, and does not hear of the password yet.
+    cluster::heal();
+    away.partition_from(NAMENODE);
+    reader.send(["GET", key]);
+    run_for(Duration::from_secs(2));
+    cluster::heal();
+    reader.closes();
+    idle.closes();
+    away.call(["GET", key]).fails("NOAUTH");
+}
+
+#[test]
 fn a_change_of_a_user_is_not_confirmed_while_a_member_still_has_the_old_rules() {
     let [a, b] = cluster::with().namenode_setting("cluster-node-timeout", "60000").start();
     a.call("ACL SETUSER u on >pw ~* +@all").ok();

@@ -104,7 +104,7 @@ fn a_function_that_was_replaced_while_a_node_was_isolated_is_the_new_one_after_i
     isolated.wait_until_removed();
     load(a, "f", "return 'new'").is("f");
     isolated.wait_for_info("annulet_namenode_link", "down");
-    load(isolated, "f", "return 'isolated'").fails_with("nothing was changed");
+    load(isolated, "f", "return 'isolated'").fails("CLUSTERDOWN");
     cluster::heal();
     cluster::settle();
     for node in [a, isolated] {
