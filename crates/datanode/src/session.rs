@@ -146,8 +146,8 @@ struct ConnectionLoop {
     unread_since_ms: Option<u64>,
     /// True once the client has reset the TCP connection, so that no reply can reach it.
     is_reset: bool,
-    /// True if the current batch of requests needs no checks for ACL, CLIENT PAUSE, MONITOR or CLIENT TRACKING, and so skips
-    /// [`RequestDispatcher::dispatch_slow_path`].
+    /// True if the current batch of requests needs no checks for ACL, the node lease, CLIENT PAUSE, MONITOR or CLIENT TRACKING, and so
+    /// skips [`RequestDispatcher::dispatch_slow_path`].
     is_fast_path: bool,
     /// The time at which the connection is closed unless the client has authenticated, in milliseconds since boot.
     auth_deadline_ms: Option<u64>,

@@ -125,8 +125,8 @@ struct RetryFence {
 struct DedupRecords {
     origins: BTreeMap<u64, OriginRecords>,
     bytes: usize,
-    /// The topology version at which this table last dropped the entry of a node that had left the cluster. That node may come back
-    /// and retry an older request, so the outcome of any request from before this version counts as unknown.
+    /// The outcome of any request from before this topology version counts as unknown. For example, this table has dropped the entry
+    /// of a node that had left the cluster then, and that node may come back and retry an older request.
     forgotten_at: u64,
 }
 
@@ -192,6 +192,11 @@ impl DedupTable {
     /// so retries of those requests have an unknown outcome.
     pub(crate) fn note_new_copy(&self, slot: Slot, version: u64) {
         self.complete_since(slot).store(version, Relaxed);
+    }
+
+    /// Gives the retries of all requests from before topology `version` an unknown outcome.
+    pub(crate) fn forget_requests_before(&self, version: u64) {
+        self.records.lock().forgotten_at = version;
     }
 
     /// Returns a number for the parts of a command that no earlier part on this node has had.
@@ -333,7 +338,7 @@ impl DedupTable {
         let before = records.origins.len();
         records.origins.retain(|origin, it| !it.connections.is_empty() || is_member(*origin));
         if records.origins.len() < before {
-            records.forgotten_at = version;
+            records.forgotten_at = records.forgotten_at.max(version);
         }
         let is_kept =
             |origin, it: &RetryFence| is_member(origin) || now_ms < it.raised_ms + FENCE_KEPT_MS;

@@ -267,6 +267,10 @@ pub(crate) fn configure(
         // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
         node.scripts.cache.flush();
     }
+    if view.policy().mode != node.topology.view().policy().mode {
+        // An asynchronous replica may lack the records of earlier requests, and be promoted in sync mode.
+        node.durability.dedup.forget_requests_before(view.version());
+    }
     node.durability.replication.set_policy(view.policy());
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());

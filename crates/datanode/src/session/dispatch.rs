@@ -73,7 +73,7 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if node_lease::is_awaited(node, request.now_micros) && !runs_while_cut_off(node, spec) {
-            node_lease::wake_later(connection);
+            node_lease::hold(connection);
             return BatchFlow::Hold;
         }
         let is_shown_later = self.transaction.includes(spec);

@@ -49,12 +49,13 @@ pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposit
 }
 
 /// Appends the rates of this node's hottest keys. The keys are named only if the setting `metrics-key-names` allows that, and the
-/// cluster has no password: this port asks for none.
+/// cluster has no password: this port asks for none. A node without a lease may not have heard of a new password.
 fn write_hot_keys(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     let name = "annulet_hot_key_commands_per_second";
     exposition.family(name, Kind::Gauge, "Estimated commands on the hottest keys of this node");
-    let shows_names =
-        snapshot.node.acl.is_open() && snapshot.node.settings.current.lock().metrics_key_names;
+    let shows_names = snapshot.node.acl.is_open()
+        && snapshot.node.network.lease.is_valid()
+        && snapshot.node.settings.current.lock().metrics_key_names;
     let keys = snapshot.node.stats.traffic.lock().hot_keys.clone();
     for (rank, key) in (1_u8..).zip(keys) {
         let labels = [

@@ -319,7 +319,9 @@ async fn ask(
         };
         return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
     }
-    let Some(route) = shared.route(&view, slot) else { return Ok(WaitOutcome::NotRun) };
+    // A node without a lease may not have heard that the client's user has lost its permissions.
+    let route = shared.route(&view, slot).filter(|_| shared.node.network.lease.is_valid());
+    let Some(route) = route else { return Ok(WaitOutcome::NotRun) };
     let mut request = BytesMut::new();
     write_request(&mut request, args.as_args().iter());
     // Each sign of life of the owner extends this deadline.

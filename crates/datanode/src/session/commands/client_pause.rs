@@ -96,15 +96,34 @@ pub(crate) fn holds(
     if !is_delayed_by(queue, pause, node, request) {
         return false;
     }
+    hold_until(connection, CauseKind::ClientPause, async move |node| sleep(node, pause).await);
+    true
+}
+
+/// Wakes a connection whose next request is held when `wait` has finished, or when the connection closes. A connection that is not idle
+/// tries again by itself.
+pub(super) fn hold_until(
+    connection: &mut Connection,
+    cause: CauseKind,
+    wait: impl AsyncFnOnce(&Node) + 'static,
+) {
     if connection.shared.has_hung_up() {
         // The client has given up, and does not expect its write to run later.
         connection.session.closing = true;
     } else if connection.shared.is_idle() {
-        barrier::wait_for(&connection.shared, Some(CauseKind::ClientPause), async move |shared| {
-            sleep(shared, pause).await
+        barrier::wait_for(&connection.shared, Some(cause), async move |shared| {
+            let paused = shared.node.clients.begin_paused(&shared.client);
+            // These flags are checked after the registration. An earlier close shows here, and a later close cancels the wait.
+            if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = paused.cancellation.cancelled() => {}
+                () = wait(&shared.node) => {}
+            }
         });
     }
-    true
 }
 
 fn is_delayed_by(
@@ -133,18 +152,12 @@ fn is_delayed_by(
     }
 }
 
-/// Waits until this CLIENT PAUSE ends or is replaced by another pause, or until the connection closes.
-async fn sleep(shared: &ConnectionState, pause: ClientPause) {
-    let paused = shared.node.clients.begin_paused(&shared.client);
-    // These flags are checked after the registration. An earlier close shows here, and a later close cancels the wait.
-    if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
-        return;
-    }
-    let mut current = shared.node.clients.pause.current.subscribe();
+/// Waits until this CLIENT PAUSE ends or is replaced by another pause.
+async fn sleep(node: &Node, pause: ClientPause) {
+    let mut current = node.clients.pause.current.subscribe();
     while let left_ms @ 1.. = pause.until_ms.saturating_sub(clock::unix_millis()) {
         tokio::select! {
             biased;
-            () = paused.cancellation.cancelled() => return,
             _ = current.wait_for(|it| *it != pause) => return,
             () = tokio::time::sleep(Duration::from_millis(left_ms.min(SLEEP_MS_MAX))) => {}
         }

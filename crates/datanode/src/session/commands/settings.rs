@@ -8,7 +8,9 @@ use annulet_net::clock;
 use annulet_resp::Error;
 
 use crate::peer::requests::{AppliedVersion, AskError, CheckSettings};
-use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
+use crate::reconfiguration::settings::{
+    ChangeOutcome, ConfigChange, change_cluster, namenode_unreachable,
+};
 use crate::session::connection::state::ConnectionState;
 
 /// The interval at which this node asks another node whether it has applied a change of the cluster's settings.
@@ -22,6 +24,10 @@ pub(crate) async fn change(
     shared: &ConnectionState,
     change: ConfigChange,
 ) -> Result<ChangeOutcome, Error> {
+    // The change would otherwise wait for the link to the NameNode, although the client's user may be outdated.
+    if !shared.node.network.lease.is_valid() {
+        return Err(namenode_unreachable(&shared.node));
+    }
     let needs_confirmation =
         ["fsync", ACL, FUNCTIONS, CLIENT_PAUSE].iter().any(|name| change.sets(name));
     let is_pause = change.sets(CLIENT_PAUSE);

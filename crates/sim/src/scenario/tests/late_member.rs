@@ -63,3 +63,11 @@ fn a_new_node_takes_no_slot_while_a_member_with_tracking_clients_does_not_know_i
     new.call(["SET", key, "new"]).ok();
     tracker.call("PING").item(0).is("invalidate");
 }
+
+#[test]
+fn a_new_eviction_policy_holds_on_a_late_member_when_config_set_returns() {
+    let [a, late] = cluster::start();
+    late.delay_link_to(NAMENODE, Duration::from_millis(100));
+    a.call("CONFIG SET maxmemory-policy allkeys-lru").ok();
+    late.call("CONFIG GET maxmemory-policy").is(["maxmemory-policy", "allkeys-lru"]);
+}

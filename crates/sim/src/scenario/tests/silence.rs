@@ -216,3 +216,24 @@ fn a_node_that_is_cut_off_closes_its_subscribers_and_tracking_clients_and_takes_
     a.call("SUBSCRIBE news").fails("CLUSTERDOWN");
     a.call("PUBLISH news x").fails("CLUSTERDOWN");
 }
+
+#[test]
+fn requests_that_wait_for_the_lease_keep_no_subscriber_open_and_pop_nothing_for_a_client_that_has_left()
+ {
+    let [a, b, _] = cluster::start();
+    let key = &b.key();
+    b.call(["RPUSH", key, "job"]).is(1);
+    let [mut subscriber, mut worker] = [a, a].map(Node::connect);
+    subscriber.call("SUBSCRIBE news").succeeds();
+    a.isolate();
+    let isolated_at = now();
+    run_for(Duration::from_millis(1300));
+    subscriber.send("PING");
+    worker.send(["BLPOP", key, "0"]);
+    assert!(subscriber.read_to_end().is_empty() && now() < isolated_at + Duration::from_secs(2));
+    drop(worker);
+    run_for(Duration::from_millis(100));
+    cluster::heal();
+    cluster::settle();
+    a.call(["LPOP", key]).is("job");
+}
