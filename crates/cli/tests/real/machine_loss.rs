@@ -118,7 +118,7 @@ fn status_notices_that_a_standby_has_stopped() {
     cluster.wait_for_status(SURVIVES);
     assert_eq!(cluster.lose(4)(), []);
     cluster.wait_for_status("loss of machine 127.0.0.2: no NameNode would be left");
-    assert_no_namenode(&cluster.lose(2)());
+    assert_survivor_is_alone(&cluster.lose(2)());
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_standby_that_the_datanodes_do_not_know_is_no_help() {
     cluster.wait_for_status("loss of machine 127.0.0.2: some DataNodes list only the");
     let mut failures = cluster.lose(2);
     cluster.wait_for_status("leader 127.0.0.4");
-    assert_no_namenode(&failures());
+    assert_survivor_is_alone(&failures());
 }
 
 #[test]
@@ -136,6 +136,15 @@ fn a_machine_with_most_of_the_datanodes_is_not_survived() {
     cluster.wait_for_status("loss of machine 127.0.0.2: more than half of the DataNodes");
     drop(cluster.lose(2));
     cluster.wait_for_status("most members are unreachable");
+}
+
+/// Checks the errors of one of two nodes without a NameNode. A command that began before the node's lease ended names only the NameNode.
+#[track_caller]
+fn assert_survivor_is_alone(replies: &[Value]) {
+    assert!(!replies.is_empty());
+    for text in replies.iter().map(Value::text) {
+        assert!(text.contains("neither the NameNode nor") || text.ends_with(NO_NAMENODE), "{text}");
+    }
 }
 
 #[track_caller]

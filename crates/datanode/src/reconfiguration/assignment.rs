@@ -267,11 +267,7 @@ pub(crate) fn configure(
         // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
         node.scripts.cache.flush();
     }
-    if view.policy().mode != node.topology.view().policy().mode {
-        // An asynchronous replica may lack the records of earlier requests, and be promoted in sync mode.
-        node.durability.dedup.forget_requests_before(view.version());
-    }
-    node.durability.replication.set_policy(view.policy());
+    apply_policy(node, &view);
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
     let sharding = Sharding::of(view.settings());
@@ -346,6 +342,15 @@ pub(crate) fn configure(
     node.slots.changed();
     node.pubsub.release_messages();
     Ok(dropped)
+}
+
+/// Puts the replication policy of a new view into effect, before that view is stored.
+fn apply_policy(node: &Node, view: &View) {
+    if view.policy().mode != node.topology.view().policy().mode {
+        // An asynchronous replica may lack the records of earlier requests, and be promoted in sync mode.
+        node.durability.dedup.forget_requests_before(view.version());
+    }
+    node.durability.replication.set_policy(view.policy());
 }
 
 /// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users,
