@@ -73,7 +73,7 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if node_lease::is_awaited(node, request.now_micros) && !runs_while_cut_off(node, spec) {
-            node_lease::hold(connection);
+            node_lease::hold(connection, spec);
             return BatchFlow::Hold;
         }
         let is_shown_later = self.transaction.includes(spec);

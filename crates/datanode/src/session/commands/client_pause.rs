@@ -96,25 +96,29 @@ pub(crate) fn holds(
     if !is_delayed_by(queue, pause, node, request) {
         return false;
     }
-    hold_until(connection, CauseKind::ClientPause, async move |node| sleep(node, pause).await);
+    // A client that hangs up during a pause has given up, and does not expect its write to run later.
+    hold_until(connection, CauseKind::ClientPause, true, async move |node| {
+        sleep(node, pause).await
+    });
     true
 }
 
-/// Wakes a connection whose next request is held when `wait` has finished, or when the connection closes. A connection that is not idle
-/// tries again by itself.
+/// Holds the next request of a connection until `wait` has finished, or the connection closes. A connection that is not idle tries again
+/// by itself. With `ends_at_hang_up`, the request never runs if the client closes its side of the connection first.
 pub(super) fn hold_until(
     connection: &mut Connection,
     cause: CauseKind,
+    ends_at_hang_up: bool,
     wait: impl AsyncFnOnce(&Node) + 'static,
 ) {
-    if connection.shared.has_hung_up() {
-        // The client has given up, and does not expect its write to run later.
+    let has_given_up = move |shared: &ConnectionState| ends_at_hang_up && shared.has_hung_up();
+    if has_given_up(&connection.shared) {
         connection.session.closing = true;
     } else if connection.shared.is_idle() {
         barrier::wait_for(&connection.shared, Some(cause), async move |shared| {
             let paused = shared.node.clients.begin_paused(&shared.client);
             // These flags are checked after the registration. An earlier close shows here, and a later close cancels the wait.
-            if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
+            if shared.client.is_closing() || has_given_up(shared) || shared.is_abandoned() {
                 return;
             }
             tokio::select! {

@@ -217,23 +217,36 @@ fn a_node_that_is_cut_off_closes_its_subscribers_and_tracking_clients_and_takes_
     a.call("PUBLISH news x").fails("CLUSTERDOWN");
 }
 
+/// Cuts a node off, and returns when its lease has just ended.
+fn end_lease(node: Node) {
+    node.isolate();
+    run_for(Duration::from_millis(1300));
+}
+
 #[test]
-fn requests_that_wait_for_the_lease_keep_no_subscriber_open_and_pop_nothing_for_a_client_that_has_left()
- {
+fn a_request_that_waits_for_the_lease_keeps_no_subscriber_open() {
+    let [a, _, _] = cluster::start();
+    let mut subscriber = a.connect();
+    subscriber.call("SUBSCRIBE news").succeeds();
+    let isolated_at = now();
+    end_lease(a);
+    subscriber.send("PING");
+    assert!(subscriber.read_to_end().is_empty() && now() < isolated_at + Duration::from_secs(2));
+}
+
+#[test]
+fn a_client_that_hangs_up_while_its_node_has_no_lease_writes_but_pops_nothing() {
     let [a, b, _] = cluster::start();
     let key = &b.key();
-    b.call(["RPUSH", key, "job"]).is(1);
-    let [mut subscriber, mut worker] = [a, a].map(Node::connect);
-    subscriber.call("SUBSCRIBE news").succeeds();
-    a.isolate();
-    let isolated_at = now();
-    run_for(Duration::from_millis(1300));
-    subscriber.send("PING");
+    b.call(["RPUSH", key, "first"]).is(1);
+    let [mut producer, mut worker] = [a, a].map(Node::connect);
+    end_lease(a);
+    producer.send(["RPUSH", key, "second"]);
     worker.send(["BLPOP", key, "0"]);
-    assert!(subscriber.read_to_end().is_empty() && now() < isolated_at + Duration::from_secs(2));
-    drop(worker);
+    drop((producer, worker));
     run_for(Duration::from_millis(100));
     cluster::heal();
+    wait_until("the write has run", || b.call(["LINDEX", key, "-1"]).text() == "second");
     cluster::settle();
-    a.call(["LPOP", key]).is("job");
+    a.call(["LRANGE", key, "0", "-1"]).is(["first", "second"]);
 }
