@@ -126,7 +126,7 @@ pub struct Load {
     /// The node's spill file, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spill: Option<Box<SpillStats>>,
-    /// Whether the node is about to close this link and to open another one. Any other close means that its process has ended.
+    /// Whether the node is about to close this link and to open another one. The close is then no sign that its process has ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_reconnecting: bool,
     /// The node's slots that may hold keys which the eviction policy keeps.

@@ -125,8 +125,8 @@ struct RetryFence {
 struct DedupRecords {
     origins: BTreeMap<u64, OriginRecords>,
     bytes: usize,
-    /// The outcome of any request from before this topology version counts as unknown. For example, this table has dropped the entry
-    /// of a node that had left the cluster then, and that node may come back and retry an older request.
+    /// The outcome of any request from before this topology version counts as unknown. The version rises when the replication mode
+    /// changes, and when this table drops the entry of a node that has left the cluster, because that node may come back and retry.
     forgotten_at: u64,
 }
 
