@@ -62,7 +62,10 @@ fn find(directories: &[PathBuf]) -> Result<Option<PathBuf>, SecretError> {
             Ok(()) if file.mode() & 0o077 == 0 => return Ok(Some(path)),
             Ok(()) => return Err(SecretError::Exposed(path)),
             Err(error) => {
-                tracing::warn!("the secret in {} is ignored: {error}", directory.display())
+                tracing::warn!(
+                    "the secret in {} is ignored: {error}; to use it, let only this user write to that directory",
+                    directory.display()
+                )
             }
         }
     }
