@@ -3,7 +3,7 @@
 //! Such a node may have been declared dead, and the cluster may have got other users since. So it forwards no new request, although the
 //! owners check their own leases. A request waits in its connection's input, and is authorized again when the node is back in touch.
 
-use annulet_commands::Spec;
+use annulet_commands::{Flags, Spec};
 use annulet_net::clock;
 use annulet_store::UnixMillis;
 
@@ -23,11 +23,11 @@ pub(crate) fn is_awaited(node: &Node, now_micros: u64) -> bool {
 
 /// Keeps the requests of a connection from starting until they need not wait any more. `next` is the first of them.
 ///
-/// As in Redis, a client may send a write or a script, and close its connection without reading the reply. But a command such as
-/// LPOP does not run for such a client.
+/// As with a paused Redis, the requests still run if their client closes the connection meanwhile. Only a blocking command such as
+/// BLPOP ends then, as it would while it waits for an element.
 pub(crate) fn hold(connection: &mut Connection, next: &Spec) {
-    let pops = next.may_pop() && !next.runs_other_commands();
-    client_pause::hold_until(connection, CauseKind::Failover, pops, async |node| {
+    let blocks = next.flags.contains(Flags::BLOCKING);
+    client_pause::hold_until(connection, CauseKind::Failover, blocks, async |node| {
         stats::add(&node.stats.stalls[Stall::NoLease as usize], 1);
         node.slots.wait_while(|| is_awaited(node, clock::unix_micros())).await
     });

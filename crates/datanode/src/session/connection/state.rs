@@ -230,9 +230,7 @@ impl ConnectionState {
         let is_unsafe = self.routing.has_queued_pop.get()
             || self.routing.is_retrying.get()
             || self.uses_reservation();
-        // Without the node's lease, every request has to wait.
-        self.node.network.lease.is_valid()
-            && !self.blocking.is_blocked.get()
+        !self.blocking.is_blocked.get()
             && (!is_unsafe || !self.has_any_queued() || self.only_awaits_recalls())
     }
 

@@ -235,13 +235,13 @@ fn a_request_that_waits_for_the_lease_keeps_no_subscriber_open() {
 }
 
 #[test]
-fn a_client_that_hangs_up_while_its_node_has_no_lease_writes_but_pops_nothing() {
+fn a_client_that_hangs_up_while_its_node_has_no_lease_writes_but_ends_its_blocking_command() {
     let [a, b, _] = cluster::start();
     let key = &b.key();
     b.call(["RPUSH", key, "first"]).is(1);
     let [mut producer, mut worker] = [a, a].map(Node::connect);
     end_lease(a);
-    producer.send(["RPUSH", key, "second"]);
+    producer.send_all([format!("LPOP {{{key}}}:empty"), format!("RPUSH {key} second")]);
     worker.send(["BLPOP", key, "0"]);
     drop((producer, worker));
     run_for(Duration::from_millis(100));
