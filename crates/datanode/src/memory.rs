@@ -149,6 +149,8 @@ struct EvictionState {
     evictor: Mutex<Evictor>,
     /// No key to evict is looked for until this boot time in milliseconds, since there was none just before.
     backoff_until_ms: AtomicU64,
+    /// The policy to which the back-off applies. A round under the former policy may end after a change.
+    backoff_policy: AtomicU8,
     /// Whether the latest round that found no key has skipped a busy or migrating slot.
     has_skipped: AtomicBool,
     /// If that round has met only keys with read leases, this is the boot time in milliseconds by which those leases end.
@@ -161,6 +163,7 @@ impl EvictionState {
             policy: AtomicU8::new(policy as u8),
             evictor: Mutex::new(Evictor::new(kind, random::u64())),
             backoff_until_ms: AtomicU64::new(0),
+            backoff_policy: AtomicU8::new(policy as u8),
             has_skipped: AtomicBool::new(false),
             leased_until_ms: AtomicU64::new(0),
         }
@@ -315,9 +318,7 @@ impl Memory {
     /// Sets the eviction policy of one kind of database. The node must have joined a cluster.
     pub(crate) fn set_policy(&self, kind: DbKind, name: &str) {
         let policy = EvictionPolicy::parse(name).unwrap_or_default();
-        let eviction = &self.evictions[kind as usize];
-        eviction.policy.store(policy as u8, Relaxed);
-        eviction.backoff_until_ms.store(0, Relaxed);
+        self.evictions[kind as usize].policy.store(policy as u8, Relaxed);
         for stream in self.durability.replication.streams().iter() {
             stream.memory.set_can_evict(kind, true);
         }

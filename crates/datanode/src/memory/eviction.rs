@@ -128,7 +128,9 @@ impl Memory {
         let lock = |slot| self.slots.lock(slot).filter(|guard| guard.companion().may_write());
         let mut evictor = eviction.evictor.lock();
         // Checked under the lock, so that the caller also sees `has_skipped` of the round that has caused the back-off.
-        if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
+        if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed)
+            && eviction.backoff_policy.load(Relaxed) == policy as u8
+        {
             return false;
         }
         let _pending = self.mark_evictions_pending();
@@ -138,6 +140,7 @@ impl Memory {
             let now_ms = clock::boot_millis();
             // To find nothing takes long: all slots are examined.
             eviction.backoff_until_ms.store(now_ms + INTERVAL.as_millis() as u64, Relaxed);
+            eviction.backoff_policy.store(policy as u8, Relaxed);
             eviction.has_skipped.store(round.has_skipped, Relaxed);
             let leased_until_ms =
                 if round.are_all_pinned { now_ms + READ_LEASE_GRACE_PERIOD_MS } else { 0 };
@@ -191,12 +194,11 @@ mod tests {
     use crate::config::Config;
     use crate::tests::member::{Member, decision};
 
-    /// A write on another thread decides by this state whether it gets `-OOM`, and may read the state at any later time.
-    #[tokio::test]
-    async fn a_round_that_has_found_keys_leaves_the_state_of_the_last_failed_round() {
+    /// Returns a node with `allkeys-lru` whose keys exceed its limit, and have no deadlines.
+    fn overfull_member() -> (Member, impl Sized) {
         let maxmemory_policy = "allkeys-lru".into();
         let config = Config { maxmemory: "8mb".into(), maxmemory_policy, ..Config::default() };
-        let (member, _peer) = Member::new(1, config);
+        let (member, peer) = Member::new(1, config);
         member.configure(&[&member], &decision(&Slot::all().collect(), 1, Some(&member), &[]));
         let memory = &member.node.memory;
         let db = Db::default();
@@ -204,6 +206,25 @@ mod tests {
             let mut guard = memory.slots.keyspace().lock(db.slot_of(&[key]));
             guard.entries().put(UnixMillis(1), db, &[key], &vec![0; 100_000], None);
         }
+        (member, peer)
+    }
+
+    /// The background thread may have read the policy just before CONFIG SET.
+    #[tokio::test]
+    async fn a_failed_round_under_the_former_policy_does_not_delay_the_new_policy() {
+        let (member, _peer) = overfull_member();
+        let memory = &member.node.memory;
+        let former = EvictionPolicy::parse("volatile-lru").unwrap();
+        assert!(!memory.evict_from(DbKind::Sharded, former, 1, || 1));
+        memory.evictions[DbKind::Sharded as usize].backoff_until_ms.store(u64::MAX, Relaxed);
+        assert!(memory.evict(MemoryUsage::for_eviction(memory), memory.max()));
+    }
+
+    /// A write on another thread decides by this state whether it gets `-OOM`, and may read the state at any later time.
+    #[tokio::test]
+    async fn a_round_that_has_found_keys_leaves_the_state_of_the_last_failed_round() {
+        let (member, _peer) = overfull_member();
+        let memory = &member.node.memory;
         let eviction = &memory.evictions[DbKind::Sharded as usize];
         eviction.has_skipped.store(true, Relaxed);
         assert!(memory.evict(MemoryUsage::for_eviction(memory), memory.max()));

@@ -204,7 +204,10 @@ impl Evictor {
             self.threshold.clear();
             self.slots_counted = 0;
         }
-        self.latest = Some((rule, now));
+        // A slot that had no candidate under another rule may have one now.
+        if self.latest.replace((rule, now)).is_some_and(|(latest, _)| latest != rule) {
+            self.slots_without_candidate = 0;
+        }
         let mut round =
             EvictionRound { rule, now, goal, entries: 0, evicted: EvictionResult::default() };
         let entries_max =
