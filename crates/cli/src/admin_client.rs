@@ -10,7 +10,7 @@ use annulet_net::{clock, leader};
 use serde::de::DeserializeOwned;
 
 use crate::args::{AdminArgs, WatchArgs};
-use crate::config::DEFAULT_PATH;
+use crate::config::{DEFAULT_PATH, FILE_NAME};
 use crate::error::{CliError, CliResult};
 use crate::secret;
 use crate::supervisor::machine_state;
@@ -250,14 +250,22 @@ fn unreachable(address: &str, error: &io::Error) -> CliError {
         io::ErrorKind::TimedOut => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
         _ => error.to_string(),
     };
-    let root = match Path::new(DEFAULT_PATH).try_exists() {
-        Ok(_) => String::new(),
-        Err(_) => format!("; to use {DEFAULT_PATH}, run this command as root"),
-    };
     CliError::Failed(format!(
-        "cannot reach the NameNode at {address}: {reason}; \
-         start one with \"annulet namenode\" or name another with --namenode HOST:PORT{root}"
+        "cannot reach the NameNode at {address}: {reason}; {}",
+        namenode_advice()
     ))
+}
+
+/// Returns how to find a NameNode, for a command that has no file of `annulet init`.
+pub(crate) fn namenode_advice() -> String {
+    let beside = Path::new("annulet-cluster").join(FILE_NAME);
+    if Path::new(DEFAULT_PATH).try_exists().is_err() {
+        format!("to use {DEFAULT_PATH}, run this command as root")
+    } else if beside.exists() {
+        format!("to reach the cluster of \"annulet init\", add --config {}", beside.display())
+    } else {
+        "start one with \"annulet namenode\", name another with --namenode HOST:PORT, or name the file of \"annulet init\" with --config".to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -270,7 +278,7 @@ mod tests {
         assert_eq!(
             unreachable("127.0.0.1:7000", &error).to_string(),
             "cannot reach the NameNode at 127.0.0.1:7000: connection refused; \
-             start one with \"annulet namenode\" or name another with --namenode HOST:PORT"
+             start one with \"annulet namenode\", name another with --namenode HOST:PORT, or name the file of \"annulet init\" with --config"
         );
     }
 }

@@ -84,7 +84,7 @@ pub(crate) enum Command {
     ResetUsers(AdminArgs),
     /// Write all databases, or some, to an RDB file
     Backup(BackupArgs),
-    /// Load RDB files of annulet, Redis or Valkey
+    /// Load a backup, or the RDB files or append-only files of Redis or Valkey
     Restore(RestoreArgs),
     /// Copy a running Redis, Valkey or Redis Cluster, and follow its writes until Ctrl-C
     Import(ImportArgs),
@@ -239,6 +239,9 @@ pub(crate) struct NamenodeArgs {
     /// Whether `annulet server` has started this NameNode
     #[arg(long, hide = true, action = ArgAction::Set, default_value_t = false)]
     pub(crate) supervised: bool,
+    /// The scheduled backups of `annulet server`
+    #[arg(long, hide = true, value_name = "JSON")]
+    pub(crate) backups: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]
@@ -279,6 +282,12 @@ pub(crate) struct DatanodeArgs {
     /// The bytes of the machine's memory that the other processes of `annulet server` need
     #[arg(long, hide = true, default_value_t = 0)]
     pub(crate) reserved_memory: u64,
+    /// The bytes of the disk that the other processes of `annulet server` need
+    #[arg(long, hide = true, default_value_t = 0)]
+    pub(crate) reserved_disk: u64,
+    /// Whether `annulet server` has other machines that can serve the clients while this node loads its data
+    #[arg(long, hide = true, action = ArgAction::Set, default_value_t = false)]
+    pub(crate) opens_when_loaded: bool,
     #[command(flatten)]
     pub(crate) other: SettingFlags<Self>,
 }

@@ -4,10 +4,11 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use annulet_net::clock;
+use annulet_net::text_file::{self, TextKind};
+use annulet_net::{clock, random};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 
 use crate::error::{CliError, CliResult};
@@ -23,13 +24,13 @@ pub(crate) struct CertificateKey(KeyPair);
 impl CertificateKey {
     /// Creates a key on the curve P-256.
     pub(crate) fn generate() -> CliResult<Self> {
-        KeyPair::generate().map(Self).map_err(failed)
+        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(Self).map_err(failed)
     }
 
     /// Reads a key in PEM format. The error names the file.
     pub(crate) fn read(path: &Path) -> Result<Self, String> {
         let unusable = |reason: &dyn Display| format!("cannot use {}: {reason}", path.display());
-        let pem = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
+        let pem = text_file::read(path, TextKind::Pem).map_err(|error| unusable(&error))?;
         KeyPair::from_pem(&pem)
             .map(Self)
             .map_err(|_| unusable(&"it is not a private key in PKCS #8"))
@@ -48,7 +49,7 @@ impl CertificateKey {
     /// Returns a certificate of this CA for the key `subject`, with which a process can be a server and a client.
     pub(crate) fn issue(&self, subject: &Self, names: Vec<String>, days: u64) -> CliResult<String> {
         let mut parameters = CertificateParams::new(names).map_err(failed)?;
-        set_name_and_validity(&mut parameters, "annulet", days);
+        set_identity_and_validity(&mut parameters, "annulet", days);
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -61,14 +62,16 @@ impl CertificateKey {
 
 fn ca_parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
-    set_name_and_validity(&mut parameters, "annulet CA", PERMANENT_DAYS);
+    set_identity_and_validity(&mut parameters, "annulet CA", PERMANENT_DAYS);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     parameters
 }
 
-fn set_name_and_validity(parameters: &mut CertificateParams, organization: &str, days: u64) {
+fn set_identity_and_validity(parameters: &mut CertificateParams, organization: &str, days: u64) {
     const DAY_S: u64 = 86_400;
+    // rcgen would derive the serial number from the key, which a renewal keeps. The first byte keeps the number positive.
+    parameters.serial_number = Some([&[1], &random::u128().to_be_bytes()[..]].concat().into());
     // There is no common name, because etcd's JSON gateway may refuse a client certificate with one.
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::OrganizationName, organization);

@@ -17,9 +17,11 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use annulet_net::settings::SettingsTable;
+use annulet_net::text_file::{self, TextKind};
 
 pub(crate) use self::cluster::{
-    ClusterConfig, DEFAULT_PATH, FILE_NAME, Ports, check_hosts, check_names, local_ip, with_port,
+    BackupSettings, ClusterConfig, DEFAULT_PATH, FILE_NAME, Ports, check_hosts, check_names,
+    local_ip, with_port,
 };
 pub(crate) use self::datanode::{DataNodeSettings, load_datanode};
 pub(crate) use self::redis_conf::{has_no_effect, is_directive};
@@ -98,18 +100,17 @@ fn given_flags(flags: &[(&str, Option<String>)]) -> Vec<(String, String)> {
     flags.iter().filter_map(|(key, value)| Some(((*key).to_owned(), value.clone()?))).collect()
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path)
+fn read_file(path: &Path) -> Result<String, String> {
+    text_file::read(path, TextKind::Settings)
         .map_err(|error| format!("cannot read the settings in {}: {error}", path.display()))
 }
 
 /// Returns the keys of the TOML file with this name, and their values as text.
-fn parse_toml(name: &str, content: &[u8]) -> Result<Vec<(String, String)>, String> {
+fn parse_toml(name: &str, content: &str) -> Result<Vec<(String, String)>, String> {
     values_as_text(name, parse_table(name, content)?)
 }
 
-fn parse_table(name: &str, content: &[u8]) -> Result<toml::Table, String> {
-    let text = str::from_utf8(content).map_err(|error| format!("{name} is not TOML: {error}"))?;
+fn parse_table(name: &str, text: &str) -> Result<toml::Table, String> {
     text.parse().map_err(|error: toml::de::Error| {
         // The error's own text would quote the line, which may contain a password.
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();

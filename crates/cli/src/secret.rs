@@ -11,7 +11,7 @@ use crate::error::{CliError, CliResult};
 pub(crate) const VARIABLE: &str = "ANNULET_SECRET";
 
 /// The variable with the password of clients, from which earlier releases derived a secret.
-const PASSWORD_VARIABLE: &str = "ANNULET_DATANODE__REQUIREPASS";
+pub(crate) const PASSWORD_VARIABLE: &str = "ANNULET_DATANODE__REQUIREPASS";
 /// The advice when a NameNode requires the secret.
 pub(crate) const ADVICE: &str = "this command needs the cluster secret; give it by --secret-file or ANNULET_SECRET (unless the cluster was given one, it is in ~/.annulet/secret of the user who runs the NameNode)";
 

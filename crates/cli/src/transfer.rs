@@ -1,5 +1,6 @@
 //! What `backup`, `restore`, `import` and `export` share. They are clients of one DataNode (docs/decisions/0057).
 
+pub(crate) mod aof;
 pub(crate) mod args;
 pub(crate) mod compression;
 pub(crate) mod databases;
@@ -8,6 +9,7 @@ pub(crate) mod differences;
 pub(crate) mod functions;
 pub(crate) mod load;
 pub(crate) mod loss;
+pub(crate) mod replay;
 pub(crate) mod replica;
 pub(crate) mod skipped_keys;
 pub(crate) mod source;

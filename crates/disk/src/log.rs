@@ -148,6 +148,11 @@ impl LogWriter {
     /// # Errors
     /// When the disk is full or fails. The next call tries again.
     pub fn write(&mut self) -> Result<(), DiskError> {
+        let bytes: u64 = self.unsynced.range(self.written_parts..).map(|it| it.len() as u64).sum();
+        // Smaller writes go to preallocated space.
+        if bytes > PREALLOCATED_BYTES {
+            self.file.check_space(bytes).map_err(DiskError::io(&self.path(), "write"))?;
+        }
         while let Some(part) = self.unsynced.get(self.written_parts) {
             if let Err(error) = self.file.write_at(part, self.written_offset) {
                 return Err(DiskError::io(&self.path(), "write")(error));

@@ -80,7 +80,8 @@ impl<'a> SnapshotWriter<'a> {
             [records].into_iter(),
         );
         self.file
-            .write_at(&header, self.offset)
+            .check_space(records.len() as u64)
+            .and_then(|()| self.file.write_at(&header, self.offset))
             .and_then(|()| self.file.write_at(records, self.offset + HEADER_BYTES as u64))
             .map_err(DiskError::io(&self.path, "write"))?;
         self.offset += (HEADER_BYTES + records.len()) as u64;

@@ -235,6 +235,7 @@ impl Config {
                 .collect(),
             sharded_databases: self.sharded_databases.parse().unwrap_or_default(),
             is_on_network: !tcp::is_loopback(&self.listen).unwrap_or(false),
+            is_supervised: self.is_supervised,
             ..Options::default()
         }
     }

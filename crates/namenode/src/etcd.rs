@@ -12,6 +12,9 @@ pub use self::gateway::{EtcdMember, EtcdRole, Gateway};
 pub use self::memory::MemoryEtcd;
 use crate::RemoteError;
 
+/// How an operator empties the etcd of `annulet server`, which `etcdctl` cannot reach without certificates.
+pub const SUPERVISED_DELETION_STEP: &str = "stop annulet on the first three machines, move the folder etcd out of each data_dir, start annulet again, and run \"annulet recover\" on one of them";
+
 /// The id of a lease. Keys that are attached to a lease are deleted when it expires or is revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseId(pub i64);

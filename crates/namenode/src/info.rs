@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use annulet_cluster::coordinator::FaultTolerance;
+use annulet_cluster::coordinator::{BackupReport, FaultTolerance};
 use annulet_net::http::Response;
 use annulet_net::{clock, process};
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind, Metric};
@@ -30,13 +30,18 @@ pub(crate) struct MetricsSnapshot {
 struct ClusterSnapshot {
     publisher: Arc<TopologyPublisher>,
     summary: TopologySummary,
+    /// `None` without scheduled backups.
+    backups: Option<BackupReport>,
 }
 
 impl MetricsSnapshot {
     pub(crate) fn new(shared: &Arc<ServerState>) -> Self {
         let publisher = shared.leader().map(|it| it.publisher);
-        let cluster =
-            publisher.map(|publisher| ClusterSnapshot { summary: publisher.summary(), publisher });
+        let cluster = publisher.map(|publisher| ClusterSnapshot {
+            summary: publisher.summary(),
+            backups: BackupReport::of_cluster(&publisher.cluster_id(), &shared.locations.all()),
+            publisher,
+        });
         Self { shared: Arc::clone(shared), election: shared.election(), cluster }
     }
 }
@@ -128,6 +133,13 @@ const CLUSTER: &[ClusterRow] = &[
         it.summary.progress.replication.unavailable_slots as u64
     })
     .exported("annulet_cluster_unavailable_slots", "Slots whose owner has failed or cannot serve"),
+    ClusterRow::gauge("backup_overdue", |it| {
+        it.backups.as_ref().is_some_and(BackupReport::is_overdue).into()
+    })
+    .exported(
+        "annulet_cluster_backup_overdue",
+        "Whether the last scheduled backup is missing or too old",
+    ),
     ClusterRow::gauge("watchers", |it| it.publisher.watchers() as u64)
         .exported("annulet_cluster_watchers", "Subscribers of the topology"),
     ClusterRow::gauge("looks_settled", |it| u64::from(it.summary.progress.looks_settled)).exported(

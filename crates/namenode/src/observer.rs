@@ -1,8 +1,9 @@
-//! Read-only access to a NameNode from its own process, for the dashboard.
+//! Access to a NameNode from its own process, for the dashboard and the scheduled backups.
 
 use std::sync::Weak;
 
 use annulet_cluster::access::ClusterAccess;
+use annulet_cluster::coordinator::BackupReport;
 use annulet_net::secret::Secret;
 use annulet_net::tls::TlsContext;
 use bytes::Bytes;
@@ -29,6 +30,23 @@ impl Observer {
     /// Returns the addresses of all NameNodes, the leader first; none with the embedded store.
     pub fn namenodes(&self) -> Vec<String> {
         self.0.upgrade().and_then(|shared| shared.election()).unwrap_or_default().namenodes
+    }
+
+    /// Tells the NameNode the present state of this machine's scheduled backups.
+    pub fn report_backups(&self, report: BackupReport) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.locations.set_backups(report);
+        }
+    }
+
+    /// Returns the state of the cluster's scheduled backups; `None` if this NameNode does not lead.
+    pub fn backups(&self) -> Option<BackupReport> {
+        BackupReport::of_cluster(&self.cluster_id()?, &self.0.upgrade()?.locations.all())
+    }
+
+    /// Returns the id of the cluster; `None` if this NameNode does not lead.
+    pub fn cluster_id(&self) -> Option<String> {
+        Some(self.0.upgrade()?.leader()?.publisher.cluster_id())
     }
 
     /// Returns the JSON document of `OVERVIEW`, or its error reply; `None` if this NameNode does not lead.

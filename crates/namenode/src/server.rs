@@ -196,11 +196,10 @@ impl NameNode {
         let (election, mut ended) =
             Election::start(config, backend(&address), address, &ports.secret)?;
         let options = config.options();
-        let is_supervised = config.is_supervised;
         Self::serve(config, ports, Some(election.state.clone()), |shared, mut stopped| async move {
             let result = tokio::select! {
                 result = &mut ended => return result.unwrap_or(Ok(())),
-                error = lead_when_elected(&shared, election, options, is_supervised) => Err(error),
+                error = lead_when_elected(&shared, election, options) => Err(error),
                 () = stop_request(&mut stopped) => Ok(()),
             };
             // The election's handle is dropped, so the lease is being revoked, and a stand-by need not wait for it.
@@ -316,14 +315,14 @@ async fn lead_when_elected(
     shared: &ServerState,
     mut election: Election,
     options: Options,
-    is_supervised: bool,
 ) -> StoreError {
     let mut isolation = IsolationDetector::default();
     loop {
         let term = election.won().await;
         let start_version = election.state.borrow().start_version.unwrap_or_default();
         // An early verdict on the former leader's machine comes sooner only if the other DataNodes have registered by then.
-        let former_leader = election.state.borrow().former_leader.clone().filter(|_| is_supervised);
+        let former_leader =
+            election.state.borrow().former_leader.clone().filter(|_| options.is_supervised);
         let options = Options { start_version, former_leader, ..options.clone() };
         let lead = async {
             let mut leader =

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use annulet_cluster::coordinator::{Event, NameNodeLocation};
+use annulet_cluster::coordinator::{BackupReport, Event, NameNodeLocation};
 use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake};
 use annulet_net::{FrameReader, FrameWriter};
 use annulet_net::{LogRateLimiter, Stream, clock, leader, sanitize, task, tcp};
@@ -44,9 +44,22 @@ pub(crate) struct NameNodeLocations(Mutex<KnownLocations>);
 
 #[derive(Debug)]
 struct KnownLocations {
+    /// Its field `backups` is as of `backups_ms`, in boot time.
     own: NameNodeLocation,
+    backups_ms: u64,
     /// The last report of each stand-by with its boot time in milliseconds, by the stand-by's address.
     standbys: BTreeMap<String, (NameNodeLocation, u64)>,
+}
+
+impl KnownLocations {
+    /// Returns the location of this NameNode. Its newest backup grows older also while nothing is reported.
+    fn own(&self) -> NameNodeLocation {
+        let mut own = self.own.clone();
+        if let Some(newest) = own.backups.as_mut().and_then(|it| it.newest.as_mut()) {
+            newest.age_s += clock::boot_millis().saturating_sub(self.backups_ms) / 1000;
+        }
+        own
+    }
 }
 
 impl NameNodeLocations {
@@ -68,7 +81,7 @@ impl NameNodeLocations {
         let etcd = config.etcd.iter().flat_map(|it| leader::split(it)).map(as_seen_by_others);
         let etcd = etcd.collect();
         let own = NameNodeLocation { address, domain, etcd, ..NameNodeLocation::default() };
-        Self(Mutex::new(KnownLocations { own, standbys: BTreeMap::new() }))
+        Self(Mutex::new(KnownLocations { own, backups_ms: 0, standbys: BTreeMap::new() }))
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownLocations> {
@@ -85,6 +98,12 @@ impl NameNodeLocations {
         }
     }
 
+    /// Stores the present state of this machine's scheduled backups.
+    pub(crate) fn set_backups(&self, report: BackupReport) {
+        let known = &mut *self.lock();
+        (known.own.backups, known.backups_ms) = (Some(report), clock::boot_millis());
+    }
+
     /// Stores the report of a stand-by.
     pub(crate) fn add_standby(&self, location: NameNodeLocation) {
         let standbys = &mut self.lock().standbys;
@@ -96,9 +115,9 @@ impl NameNodeLocations {
     /// Returns the location of this NameNode, followed by those of the stand-bys that have reported recently.
     pub(crate) fn all(&self) -> Vec<NameNodeLocation> {
         let now_ms = clock::boot_millis();
-        let KnownLocations { own, standbys } = &mut *self.lock();
-        standbys.retain(|_, (_, reported_ms)| now_ms < *reported_ms + REPORT_LIFETIME_MS);
-        std::iter::once(&*own).chain(standbys.values().map(|(it, _)| it)).cloned().collect()
+        let known = &mut *self.lock();
+        known.standbys.retain(|_, (_, reported_ms)| now_ms < *reported_ms + REPORT_LIFETIME_MS);
+        [known.own()].into_iter().chain(known.standbys.values().map(|(it, _)| it.clone())).collect()
     }
 }
 
@@ -157,7 +176,7 @@ async fn report(
         Some(connection) => connection,
         None => LeaderConnection::open(shared, address).await?,
     };
-    let document = crate::publisher::json(&shared.locations.lock().own);
+    let document = crate::publisher::json(&shared.locations.lock().own());
     match connection.call([b"STANDBY".as_slice(), &document]).await?.as_args().name() {
         b"+OK" => Ok(connection),
         refusal => Err(io::Error::other(sanitize(refusal))),

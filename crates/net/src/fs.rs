@@ -12,6 +12,8 @@ use self::real as system;
 #[cfg(annulet_sim)]
 use self::sim as system;
 
+#[cfg(not(annulet_sim))]
+pub use self::real::reserve_space;
 pub use self::system::{
     DirectoryLock, File, available_bytes, capacity_bytes, create_directory, list, lock_directory,
     remove, rename, size, sync_directory,

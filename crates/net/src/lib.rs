@@ -35,6 +35,7 @@ mod stream;
 #[cfg(feature = "server")]
 pub mod task;
 pub mod tcp;
+pub mod text_file;
 pub mod tls;
 pub mod url;
 

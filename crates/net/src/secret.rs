@@ -17,8 +17,6 @@
 pub mod default_file;
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -29,11 +27,10 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::random;
+use crate::text_file::{self, TextKind};
 
 /// The least length of a secret: a shorter one could be guessed from a proof that was overheard.
 pub const SECRET_BYTES_MIN: usize = 16;
-/// The largest size of a secret file.
-const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The longest identity that is accepted.
 const IDENTITY_BYTES_MAX: usize = 1024;
 /// The identity of watchers and administrators.
@@ -166,17 +163,9 @@ impl Secret {
     }
 
     fn read(path: &Path) -> Result<Self, SecretError> {
-        let unreadable = |reason: String| SecretError::Unreadable { path: path.to_owned(), reason };
-        // Not by the reported length: a device or a pipe has none.
-        let mut text = String::new();
-        File::open(path)
-            .and_then(|file| file.take(SECRET_FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .map_err(|error| unreadable(error.to_string()))?;
-        if text.len() as u64 > SECRET_FILE_BYTES_MAX {
-            return Err(unreadable(format!(
-                "the file is larger than {SECRET_FILE_BYTES_MAX} bytes"
-            )));
-        }
+        let text = text_file::read(path, TextKind::Credential).map_err(|error| {
+            SecretError::Unreadable { path: path.to_owned(), reason: error.to_string() }
+        })?;
         Self::new(&text)
     }
 

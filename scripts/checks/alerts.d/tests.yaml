@@ -528,6 +528,20 @@ tests:
           - exp_labels: {severity: warning, job: annulet, instance: b}
             exp_annotations: {summary: "b refused a command because its database is sharded.", runbook: "docs/reference/runbook.md#annuletshardingrefusals"}
 
+  - name: "AnnuletBackupOverdue: until a backup succeeds, also under another leader"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_backup_overdue{job="annulet",instance="a"}', values: 1x19 stale}
+      - {series: 'annulet_cluster_backup_overdue{job="annulet",instance="b"}', values: _x20 1x19 0x9}
+    alert_rule_test:
+      - {eval_time: 25m, alertname: AnnuletBackupOverdue, exp_alerts: []}
+      - eval_time: 35m
+        alertname: AnnuletBackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet}
+            exp_annotations: {summary: "The last scheduled backup is missing or too old.", runbook: "docs/reference/runbook.md#annuletbackupoverdue"}
+      - {eval_time: 45m, alertname: AnnuletBackupOverdue, exp_alerts: []}
+
   - name: "AnnuletCertificateExpiring: until the renewal, and never without TLS"
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-"""The scenarios of scripts/checks/rdb for `annulet import --check`, and for the check with which an import begins."""
+"""The scenarios of scripts/checks/rdb for `annulet import --check`, and for the check with which an import can begin."""
 import re
 
 from ..processes import free_port
@@ -72,13 +72,14 @@ def proposed_modes(setup):
     expect(re.findall(r"^  (annulet \w+ \d+) +#", output, re.M), ["annulet unshard 0", "annulet shard 1"] * 2)
     expect(setup.connect().query("CONFIG", "GET", "sharded-databases")[1], b"0")
 
-    # Without options, the check runs too. Ctrl-C during the check ends the import before it deletes any key.
-    process = setup.processes.start([setup.binary, "import", source.url, "--flush", "--node", f"127.0.0.1:{setup.port}"])
-    process.wait_for("watch its source", lambda: "for 10 s" in process.output(), PATIENCE_S)
+    # Ctrl-C during the check ends the import before it deletes any key.
+    process = setup.start("import", source.url, "--flush", "--duration", PATIENCE_S)
+    process.wait_for("watch its source", lambda: "MONITOR slows" in process.output(), PATIENCE_S)
     finish(process, "interrupted")
     expect(setup.connect().query("DBSIZE"), 1)
 
-    expect("MONITOR" in setup.run("import", source.url, "--once", "--flush", "--skip-check"), False)
+    for flags in [[], ["--skip-check"]]:
+        expect("MONITOR" in setup.run("import", source.url, "--once", "--flush", *flags), False)
     source.query("ACL", "SETUSER", "default", "-monitor")
     output = setup.run("import", source.url, "--once", "--flush", "--duration", PATIENCE_S)
     expect(("refuses MONITOR" in output, "imported 1 key" in output), (True, True))

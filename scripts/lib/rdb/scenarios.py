@@ -6,7 +6,7 @@ import signal
 from .. import resp
 from ..processes import free_port
 from ..servers import CLUSTER_OFFSET, free_node_ports
-from . import check, data, databases, export, settings
+from . import aof, check, data, databases, export, harmless, settings
 from .setup import PATIENCE_S, ended, expect, finish, library, until
 
 MIB = 1024 * 1024
@@ -478,7 +478,9 @@ def large_data(setup):
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
          databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check,
          check.proposed_modes, settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences,
-         export.live_export, export.followed_changes, export.export_refusals]
+         export.live_export, export.followed_changes, export.export_refusals, aof.append_only_directory, aof.append_only_faults,
+         harmless.source_failover, harmless.full_source, harmless.dropped_import]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
        failover_during_backup, switched_database, large_data, databases.renumbered_import,
-       export.wrong_copies, export.replaced_target, export.too_large_request, export.export_to_annulet, export.large_export]
+       export.wrong_copies, export.replaced_target, export.too_large_request, export.export_to_annulet, export.large_export,
+       aof.large_append_only_file]

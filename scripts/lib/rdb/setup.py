@@ -41,9 +41,7 @@ class Setup:
         return connection
 
     def start(self, *words, env=None, port=None):
-        """Starts a subcommand. An import skips its check, unless it has an option about the check."""
-        if words[0] == "import" and not {"--check", "--duration", "--skip-check"} & set(words):
-            words = [*words, "--skip-check"]
+        """Starts a subcommand."""
         return self.processes.start([self.binary, *words, "--node", f"127.0.0.1:{port or self.port}"], cwd=self.folder, env=env)
 
     def run(self, *words, fails_with=(), env=None):

@@ -251,6 +251,14 @@ groups:
           summary: "{{ $labels.instance }} refused a command because its database is sharded."
           runbook: docs/reference/runbook.md#annuletshardingrefusals
 
+      - alert: AnnuletBackupOverdue
+        expr: max by (job, namespace) (annulet_cluster_backup_overdue{job="annulet"}) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last scheduled backup is missing or too old."
+          runbook: docs/reference/runbook.md#annuletbackupoverdue
+
       - alert: AnnuletCertificateExpiring
         expr: (annulet_tls_certificate_expiry_seconds{job="annulet"} > 0) - time() < 7 * 86400
         for: 10m

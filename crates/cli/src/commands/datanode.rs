@@ -20,9 +20,10 @@ const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(args: &DatanodeArgs, log_level: Option<&str>) -> CliResult {
     process::reserve_memory(args.reserved_memory);
+    annulet_net::fs::reserve_space(args.reserved_disk);
     let settings = settings(args)?;
     settings.start_logging(log_level)?;
-    let config = settings.config;
+    let config = Config { opens_when_loaded: args.opens_when_loaded, ..settings.config };
     let drain_timeout = Duration::from_secs(config.drain_timeout_s);
     let cannot_start = |error| CliError::Failed(format!("cannot start: {error}"));
     let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;

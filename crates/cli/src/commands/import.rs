@@ -7,10 +7,6 @@ use std::io::{BufReader, Read};
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection};
-use annulet_commands::{
-    CommandArgs, Flags, OwnedArgs, RestorePlan, Run, Spec, find, has_idempotent_ids,
-    is_module_command, resolve,
-};
 use annulet_net::clock;
 use annulet_net::tls::TlsOptions;
 use tokio::sync::watch;
@@ -20,13 +16,13 @@ use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::ImportArgs;
 use crate::transfer::compression::CompressionPacer;
-use crate::transfer::databases::{self, NO_SUCH_DATABASE, WriteAction};
 use crate::transfer::load::{self, CheckReport, LoadedKeys, RdbFile};
 use crate::transfer::loss::LossCounters;
+use crate::transfer::replay::{self, MODULE_COMMAND, ReplayAction, ReplayStep, ReplayTranslator};
 use crate::transfer::replica::{self, ReplicaState};
 use crate::transfer::source::{Source, SourceState};
 use crate::transfer::spool::Spool;
-use crate::transfer::target::{KeyCounts, Target, changes_database, describe};
+use crate::transfer::target::{KeyCounts, Target, describe};
 use crate::transfer::{StopRequest, deadlines, differences};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -47,8 +43,7 @@ struct Upstream {
     spool: BufReader<Spool>,
     /// For INFO and CLUSTER NODES; `None` after a failure.
     connection: Option<Connection>,
-    /// The database that the stream has selected, by its number at the source.
-    db: u64,
+    translator: ReplayTranslator,
 }
 
 /// An import whose snapshots have been checked.
@@ -82,27 +77,28 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     let mut target = connect_target(args).await?;
     let primaries = source.clone().primaries().await?;
     let mut proposal = None;
-    if !args.skip_check {
-        proposal = import_check::propose_modes(primaries.clone(), args, &target, stop).await?;
+    if let Some(duration_s) = args.duration {
+        proposal =
+            import_check::propose_modes(primaries.clone(), duration_s, &target, stop).await?;
         // During the check, the cluster may have got keys, or may have closed the idle connection.
         target = connect_target(args).await?;
     }
+    for source in &primaries {
+        check_source(source, args).await?;
+    }
     output::announce(&differences::report(&source, &mut target).await?);
     let copied_at = clock::boot_millis();
-    let mut upstreams = Vec::new();
-    for source in primaries {
-        upstreams.push(Upstream::start(source).await?);
-    }
+    let is_one_of_many = primaries.len() > 1;
+    let mut upstreams =
+        Vec::from_iter(primaries.into_iter().map(|it| Upstream::start(it, is_one_of_many)));
     let snapshots = download(&mut upstreams, stop).await?;
     let mut report = load::check_all(&snapshots, &target.databases, &args.load, stop)?;
+    report.check_supported(&args.load)?;
     // An empty database may be a queue that is idle now, so only an import that would delete keys is refused.
     if args.load.flush {
         report.check_chosen(&target.databases, "import")?;
     }
-    if !report.skipped_keys.is_complete() {
-        let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
-        return Err(CliError::Failed(text.to_owned()));
-    }
+    report.skipped_keys.check_complete()?;
     report.prepare(&mut target, &args.load).await?;
     let progress = ProgressReporter::new();
     let mut import = Import {
@@ -135,6 +131,16 @@ async fn connect_target(args: &ImportArgs) -> CliResult<Target> {
     Ok(target)
 }
 
+/// Checks that a server can be imported, and that this does it no harm.
+async fn check_source(source: &Source, args: &ImportArgs) -> CliResult {
+    let stream = source.connect().await.map_err(|error| source.failed(&error))?;
+    let mut connection = Connection::over(stream);
+    source.check_slots(&mut connection).await?;
+    let state = SourceState::of(&mut connection).await.map_err(|error| source.failed(&error))?;
+    source.check_role(&state)?;
+    if args.allow_source_evictions { Ok(()) } else { source.check_room(&state) }
+}
+
 /// Waits until all snapshots have arrived.
 async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<Vec<RdbFile>> {
     let mut progress = ProgressReporter::new();
@@ -152,10 +158,10 @@ async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<V
             });
             if let Some(file) = snapshot {
                 let snapshot =
-                    RdbFile { name: upstream.source.address.clone(), file, is_import: true };
+                    RdbFile { name: upstream.source.address.clone(), file, has_later_writes: true };
                 let db =
                     snapshot.aux_fields()?.get("repl-stream-db").and_then(|db| db.parse().ok());
-                upstream.db = db.unwrap_or(0);
+                upstream.translator.db = db.unwrap_or(0);
                 snapshots.push(snapshot);
             }
         }
@@ -169,18 +175,13 @@ async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<V
 }
 
 impl Upstream {
-    async fn start(source: Source) -> CliResult<Self> {
-        let stream = source.connect().await.map_err(|error| source.failed(&error))?;
-        let mut connection = Connection::over(stream);
-        source.check_slots(&mut connection).await?;
-        let state =
-            SourceState::of(&mut connection).await.map_err(|error| source.failed(&error))?;
-        source.check_role(&state)?;
+    fn start(source: Source, is_one_of_many: bool) -> Self {
         let state = watch::Sender::default();
         let spool = Spool::default();
         tokio::spawn(replica::run(source.clone(), spool.clone(), state.clone()));
         let spool = BufReader::with_capacity(64 * 1024, spool);
-        Ok(Self { source, state, spool, connection: None, db: 0 })
+        let translator = ReplayTranslator::new(is_one_of_many);
+        Self { source, state, spool, connection: None, translator }
     }
 
     /// Fails if the link has ended for good.
@@ -205,6 +206,7 @@ impl Upstream {
             Err(error) => return Ok(Err(error.to_string())),
         };
         self.source.check_role(&state)?;
+        self.state.send_modify(|link| link.is_source_shutting_down = state.is_shutting_down);
         let link = self.state.borrow();
         Ok(match &link.outage {
             Some(reason) => Err(reason.clone()),
@@ -340,7 +342,7 @@ impl Import<'_> {
         while left > 0 {
             let upstream = &mut self.upstreams[index];
             let mut input = upstream.spool.by_ref().take(left);
-            let words = replica::read_command(&mut input).map_err(|error| {
+            let words = replay::read_command(&mut input).map_err(|error| {
                 CliError::Failed(format!(
                     "cannot read the commands of {}: {error}",
                     upstream.source.address
@@ -366,133 +368,36 @@ impl Import<'_> {
     }
 
     /// Queues what one command of a source does. Returns whether it is a write.
-    async fn replay(&mut self, index: usize, mut words: Vec<Vec<u8>>) -> CliResult<bool> {
-        let is_one_of_many = self.upstreams.len() > 1;
-        let upstream = &mut self.upstreams[index];
-        let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
-        let address = &upstream.source.address.clone();
+    async fn replay(&mut self, index: usize, words: Vec<Vec<u8>>) -> CliResult<bool> {
+        let Upstream { source: Source { address, .. }, translator, .. } =
+            &mut self.upstreams[index];
         let shown = describe(&words);
         let refused = |reason: &str| {
             CliError::Failed(format!("cannot import `{shown}` of {address}: {reason}"))
         };
-        let spec = find(&name);
-        let has = |flags| spec.is_some_and(|it| it.flags.contains(flags));
-        match &*name {
-            b"" | b"PING" | b"REPLCONF" => return Ok(false),
-            // Rounds end between transactions, and no client uses the copy before its last round.
-            _ if spec.is_some_and(|it| matches!(it.run, Run::Transaction(_) | Run::PubSub(_))) => {
-                return Ok(false);
+        let ReplayStep { action, unsupported } = translator
+            .translate(words, &self.target.databases, &mut self.report.skipped_keys)
+            .map_err(|reason| refused(&reason))?;
+        if let Some(reason) = unsupported {
+            if !self.args.load.skip_unsupported {
+                return Err(refused(&format!("{reason}; --skip-unsupported goes on without it")));
             }
-            b"SELECT" => {
-                upstream.db = databases::number_at(&words, 1).map_err(refused)?;
-                return Ok(false);
-            }
-            _ if has(Flags::FLUSH)
-                && is_one_of_many
-                && (has(Flags::ALL_DATABASES) || !self.target.databases.excludes(upstream.db)) =>
-            {
-                return Err(refused("it would also delete the keys of the other primaries"));
-            }
-            b"RESTORE-ASKING" => {
-                return Err(refused("the cluster must not reshard during an import"));
-            }
-            _ if has(Flags::ALL_DATABASES) => {
-                self.report.skipped_keys.flush(None);
-                self.client_writes += 1;
-                return self.target.flush().await.map(|()| true);
-            }
-            b"FUNCTION" if self.args.load.skip_functions => return Ok(false),
-            b"FUNCTION" => {
-                self.report.libraries.replay(address, &words).map_err(|reason| refused(&reason))?;
-                self.client_writes += 1;
-                return Ok(true);
-            }
-            _ => {}
+            self.report.unsupported += 1;
+            self.report.has_skipped_keys |= reason == MODULE_COMMAND;
+            let description = format!("`{shown}` in database {}: {reason}", translator.db);
+            load::report_unsupported(&self.progress, address, &description);
         }
-        let action = self.target.databases.translate(upstream.db, &mut words);
-        let db = match action.map_err(|reason| refused(&reason))? {
-            WriteAction::Ignore => return Ok(false),
-            WriteAction::Unsupported => Err(NO_SUCH_DATABASE),
-            WriteAction::Run(_)
-                if is_module_command(&String::from_utf8_lossy(&name).to_ascii_lowercase()) =>
-            {
-                self.report.has_skipped_keys = true;
-                Err("it belongs to a module")
+        match &action {
+            ReplayAction::Ignore => return Ok(false),
+            ReplayAction::Function(_) if self.args.load.skip_functions => return Ok(false),
+            ReplayAction::Function(words) => {
+                self.report.libraries.replay(address, words).map_err(|reason| refused(&reason))?
             }
-            WriteAction::Run(db) => Ok(db),
-        };
-        let db = match db {
-            Ok(db) => db,
-            Err(reason) if self.args.load.skip_unsupported => {
-                self.report.unsupported += 1;
-                let description = format!("`{shown}` in database {}: {reason}", upstream.db);
-                load::report_unsupported(&self.progress, address, &description);
-                return Ok(false);
-            }
-            Err(reason) => {
-                return Err(refused(&format!("{reason}; --skip-unsupported leaves it out")));
-            }
-        };
-        // A MOVE may have become a DEL.
-        if let Some(spec) = words.first().and_then(|name| find(name))
-            && self.is_for_skipped_key(db, spec, &words).map_err(refused)?
-        {
-            return Ok(false);
+            ReplayAction::FlushAll | ReplayAction::Write { .. } => {}
         }
-        self.client_writes += u64::from(!spec.is_some_and(Spec::may_stem_from_expiry));
-        if name == b"RESTORE" && words.len() > 3 {
-            if has_idempotent_ids(&words[3]) {
-                let reason = load::IDEMPOTENT_IDS;
-                if !self.args.load.skip_unsupported {
-                    return Err(refused(&format!("{reason}; --skip-unsupported allows that")));
-                }
-                self.report.unsupported += 1;
-                load::report_unsupported(&self.progress, address, &format!("`{shown}`: {reason}"));
-            }
-            // Its payload may be large, or hold the deadlines of fields.
-            let plan = RestorePlan::new(std::mem::take(&mut words[3]));
-            let plan = plan.map_err(|error| refused(&error.to_string()))?;
-            for mut part in plan.commands(&words[1], restore_deadline(&words)) {
-                deadlines::suspend(&mut part, true).map_err(refused)?;
-                self.target.push(db, part).await?;
-            }
-            return Ok(true);
-        }
-        let mut words: CommandArgs<'_> = words.into_iter().map(Into::into).collect();
-        deadlines::suspend(&mut words, true).map_err(refused)?;
-        self.target.push(db, words).await.map(|()| true)
-    }
-
-    /// Returns whether a command writes only to a skipped key, and forgets the skipped keys that it deletes. Fails if it could
-    /// carry data between a skipped key and another one.
-    fn is_for_skipped_key(
-        &mut self,
-        db: u8,
-        spec: &Spec,
-        words: &[Vec<u8>],
-    ) -> Result<bool, &'static str> {
-        let skipped = &mut self.report.skipped_keys;
-        let arguments = words.get(1..).unwrap_or_default();
-        if spec.is_flush() {
-            skipped.flush(Some(db));
-        } else if spec.only_deletes_keys() {
-            arguments.iter().for_each(|key| skipped.remove(db, key));
-        } else if arguments.iter().any(|word| skipped.has_name(word)) {
-            let request = OwnedArgs::from_iter(words);
-            let args = request.as_args();
-            // The node will refuse an invalid command.
-            let Ok(spec) = resolve(args) else { return Ok(false) };
-            let keys = spec.keys.positions(args);
-            let may_change_db = changes_database(spec);
-            let is_skipped =
-                |key| skipped.contains(db, key) || may_change_db && skipped.has_name(key);
-            let has_skipped_key = keys.clone().any(|at| is_skipped(args.at(at)));
-            if has_skipped_key && (may_change_db || keys.count() > 1) {
-                return Err("it uses a skipped key; delete that at the source, and start again");
-            }
-            return Ok(has_skipped_key);
-        }
-        Ok(false)
+        self.client_writes +=
+            u64::from(!matches!(action, ReplayAction::Write { may_be_expiry: true, .. }));
+        action.queue(&mut self.target).await.map(|()| true)
     }
 
     /// Returns by how much the copy is behind at most, as text.
@@ -509,11 +414,4 @@ impl Import<'_> {
         // The bar is half full while a MiB is pending.
         self.progress.show(1 << 20, (1 << 20) + pending, &text);
     }
-}
-
-/// Returns the deadline of a RESTORE in milliseconds since 1970.
-fn restore_deadline(words: &[Vec<u8>]) -> Option<i64> {
-    let millis: i64 = str::from_utf8(words.get(2)?).ok()?.parse().ok().filter(|it| *it > 0)?;
-    let is_absolute = words.iter().skip(4).any(|word| word.eq_ignore_ascii_case(b"ABSTTL"));
-    Some(if is_absolute { millis } else { millis.saturating_add_unsigned(clock::unix_millis()) })
 }

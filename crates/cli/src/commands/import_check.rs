@@ -1,5 +1,5 @@
 //! `annulet import --check`: watches a running Redis with MONITOR, and reports which databases can be sharded (docs/decisions/0091).
-//! An import begins with a shorter check.
+//! With `--duration`, an import begins with the same check.
 
 mod classifier;
 mod monitor;
@@ -16,25 +16,30 @@ use annulet_net::{Stream, clock};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::classifier::TrafficClassifier;
 use self::monitor::{MonitorLine, MonitorParser};
 use self::report::TrafficReport;
 use crate::error::{CliError, CliResult};
-use crate::output::{self, ProgressReporter, count};
+use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::StopRequest;
 use crate::transfer::args::ImportArgs;
-use crate::transfer::source::{SOURCE_TIMEOUT, Source, SourceState};
+use crate::transfer::source::{SOURCE_TIMEOUT, Source, SourceMemory, SourceState};
 use crate::transfer::target::Target;
 
 /// The default duration of `--check`, in seconds.
 const CHECK_S: u64 = 60;
-/// The default duration of the check with which an import begins, in seconds.
-const SHORT_CHECK_S: u64 = 10;
+/// The least free memory with which a source is watched, and the most that counts, in bytes. A check may use a quarter of it.
+/// The least is well above the 32 MiB at which Redis disconnects a subscriber by default.
+const ROOM_BYTES_MIN: u64 = 48 << 20;
+const ROOM_BYTES_MAX: u64 = 256 << 20;
+/// How often the memory of a source is read, and how long an answer may take.
+const GUARD_PAUSE: Duration = Duration::from_millis(20);
+const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 64 * 1024;
-/// The longest reply to MONITOR itself, in bytes.
+/// The longest line of the replies to MONITOR and SUBSCRIBE, in bytes.
 const REPLY_BYTES_MAX: u64 = 1024;
 
 pub(crate) async fn run(source: Source, args: &ImportArgs) -> CliResult {
@@ -51,12 +56,11 @@ pub(crate) async fn run(source: Source, args: &ImportArgs) -> CliResult {
 /// Fails only if the user interrupts the check. An import does not depend on MONITOR.
 pub(super) async fn propose_modes(
     primaries: Vec<Source>,
-    args: &ImportArgs,
+    duration_s: u64,
     target: &Target,
     stop: &StopRequest,
 ) -> CliResult<Option<String>> {
-    let duration_s = args.duration.unwrap_or(SHORT_CHECK_S);
-    let outcome = observe(primaries, duration_s, stop, "--skip-check leaves this out").await;
+    let outcome = observe(primaries, duration_s, stop, "the import begins after that").await;
     stop.check()?;
     let (report, seconds) = match outcome {
         Ok(it) => it,
@@ -79,7 +83,7 @@ pub(super) async fn propose_modes(
 }
 
 /// Watches the primaries for `duration_s`, or until `stop`. Returns the report and the seconds that it covers. `hint` tells the user
-/// how to avoid the wait.
+/// how the wait ends.
 async fn observe(
     primaries: Vec<Source>,
     duration_s: u64,
@@ -90,11 +94,15 @@ async fn observe(
     let (end, has_ended) = watch::channel(());
     let mut monitors = JoinSet::new();
     for source in primaries {
-        let link = start_monitor(&source, &report).await?;
+        let (link, guard) = start_monitor(&source, &report).await?;
         let report = Arc::clone(&report);
         let has_ended = has_ended.clone();
         monitors.spawn(async move {
-            let outcome = read_commands(link, &report, has_ended).await;
+            // Dropping the link frees the source's buffer at once.
+            let outcome = tokio::select! {
+                outcome = read_commands(link, &report, has_ended) => outcome,
+                error = guard => Err(error),
+            };
             outcome.map_err(|error| format!("cannot watch {}: {error}", source.address))
         });
     }
@@ -110,7 +118,7 @@ async fn observe(
     while seconds() < duration_s && !stop.is_requested() && end.receiver_count() == monitors.len() {
         let commands = count(lock(&report).commands(), "command");
         progress.show(seconds(), duration_s, &format!("{commands} with keys"));
-        tokio::time::sleep(POLL_PAUSE).await;
+        sleep(POLL_PAUSE).await;
     }
     drop((progress, end));
     let seconds = seconds();
@@ -125,33 +133,76 @@ fn lock(report: &Mutex<TrafficReport>) -> MutexGuard<'_, TrafficReport> {
     report.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Adds the source's numbers of keys to the report, and returns a connection on which the source has accepted MONITOR.
+/// Adds the source's numbers of keys to the report. Returns a connection on which the source has accepted MONITOR, and its
+/// [`guard_memory`].
 async fn start_monitor(
     source: &Source,
     report: &Mutex<TrafficReport>,
-) -> CliResult<BufReader<Stream>> {
+) -> CliResult<(BufReader<Stream>, impl Future<Output = io::Error> + use<>)> {
     let failed = |error| source.failed(&error);
     let mut connection = Connection::over(source.connect().await.map_err(failed)?);
     let state = SourceState::of(&mut connection).await.map_err(failed)?;
     source.check_role(&state)?;
+    let room_bytes = state.memory.room_bytes().min(ROOM_BYTES_MAX);
+    if room_bytes < ROOM_BYTES_MIN {
+        return Err(CliError::Failed(format!(
+            "the source {} is within {} of its maxmemory, so MONITOR could make it evict keys or refuse writes; check a test server that runs the same application",
+            source.address,
+            size(ROOM_BYTES_MIN)
+        )));
+    }
+    let guard = guard_memory(connection, state.memory.used_bytes + room_bytes / 4);
     for (db, keys) in state.counts {
         lock(report).database(db).keys += keys;
     }
     let mut link = BufReader::with_capacity(READ_BYTES, source.connect().await.map_err(failed)?);
-    let mut reply = String::new();
     let exchange = async {
-        link.write_all(b"MONITOR\r\n").await?;
+        // Redis limits the unread output of a subscriber, but not that of MONITOR. Only that limit helps while the link is down.
+        link.write_all(b"MONITOR\r\nSUBSCRIBE annulet-check\r\n").await?;
         link.flush().await?;
-        timeout(SOURCE_TIMEOUT, (&mut link).take(REPLY_BYTES_MAX).read_line(&mut reply)).await?
+        let replies = [read_line(&mut link).await?, read_line(&mut link).await?];
+        // The confirmation of a subscription has five more lines.
+        for _ in 0..if replies[1] == "*3" { 5 } else { 0 } {
+            read_line(&mut link).await?;
+        }
+        Ok::<_, io::Error>(replies)
     };
-    exchange.await.map_err(|error| failed(error.into()))?;
-    match reply.trim_end() {
-        "+OK" => Ok(link),
-        reply => Err(CliError::Failed(format!(
-            "the source {} refuses MONITOR ({reply}); allow +monitor, or check a test server that runs the same application",
+    let [monitor, subscribe] = exchange.await.map_err(|error| failed(error.into()))?;
+    if monitor != "+OK" {
+        return Err(CliError::Failed(format!(
+            "the source {} refuses MONITOR ({monitor}); allow +monitor, or check a test server that runs the same application",
             source.address
-        ))),
+        )));
     }
+    if subscribe != "*3" {
+        output::announce(&format!(
+            "{} refuses SUBSCRIBE, so it will collect MONITOR's output without a limit if the link fails; allow +subscribe &annulet-check to prevent that.",
+            source.address
+        ));
+    }
+    Ok((link, guard))
+}
+
+async fn read_line(link: &mut BufReader<Stream>) -> io::Result<String> {
+    let mut line = String::new();
+    timeout(SOURCE_TIMEOUT, link.take(REPLY_BYTES_MAX).read_line(&mut line)).await??;
+    Ok(line.trim_end().to_owned())
+}
+
+/// Waits until the source uses more than `used_bytes_max`, or does not say. Redis counts the unread output of MONITOR
+/// towards `maxmemory`.
+async fn guard_memory(connection: Connection, used_bytes_max: u64) -> io::Error {
+    let mut connection = connection.with_call_timeout(GUARD_TIMEOUT);
+    let reason = loop {
+        match connection.call(&["INFO", "memory"]).await.map(|info| SourceMemory::of(&info)) {
+            Ok(memory) if memory.used_bytes <= used_bytes_max => sleep(GUARD_PAUSE).await,
+            Ok(_) => {
+                break "its memory grows, as it does when MONITOR's output piles up".to_owned();
+            }
+            Err(error) => break format!("its memory is unknown ({error})"),
+        }
+    };
+    io::Error::other(format!("{reason}, so the check has stopped. A faster link may help"))
 }
 
 /// Classifies all commands that the source runs until the sender of `has_ended` is dropped.
@@ -167,13 +218,13 @@ async fn read_commands(
         let mut bytes = tokio::select! {
             bytes = link.fill_buf() => bytes?,
             _ = has_ended.changed(), if !is_ending => {
-                // The reply follows all commands so far, even if it is an error. It also shows that a silent source was still connected.
-                link.write_all(b"PING\r\n").await?;
+                // The reply is an error of one line, and follows all commands so far. It also shows that a silent source was still connected.
+                link.write_all(b"ECHO\r\n").await?;
                 link.flush().await?;
                 is_ending = true;
                 continue;
             }
-            () = tokio::time::sleep(SOURCE_TIMEOUT), if is_ending => return Err(io::ErrorKind::TimedOut.into()),
+            () = sleep(SOURCE_TIMEOUT), if is_ending => return Err(io::ErrorKind::TimedOut.into()),
         };
         let length = bytes.len();
         if length == 0 {

@@ -149,6 +149,9 @@ sentinel_port = 26379
 dashboard_port = 7100
 metrics_port = 0
 
+# Makes one machine write a backup this often, to the folder "backups" in its data_dir. It keeps the last three.
+# backup_interval = "6h"
+
 # The password of clients. The dashboard asks for it too, unless you set dashboard_password.
 password_file = "password"
 "#

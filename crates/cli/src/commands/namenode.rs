@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_dashboard::Dashboard;
-use annulet_namenode::etcd::Gateway;
+use annulet_namenode::etcd::{Gateway, SUPERVISED_DELETION_STEP};
 use annulet_namenode::kubernetes::KubernetesClient;
-use annulet_namenode::{Config, ConfigError, NameNode, RedbStore, StartError, StoreService};
+use annulet_namenode::{
+    Config, ConfigError, NameNode, RedbStore, StartError, StoreError, StoreService,
+};
 use annulet_net::tcp;
 
 use crate::args::NamenodeArgs;
@@ -17,6 +19,7 @@ use crate::error::{CliError, CliResult};
 use crate::output::announce;
 use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
+use crate::supervisor::backups::BackupSchedule;
 
 /// How long a NameNode may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,8 +42,19 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
         banner += &format!("\ndashboard: {}", dashboard.serve(&namenode).map_err(start_error)?);
     }
     announce(&banner);
+    let schedule = args.backups.as_deref().map(BackupSchedule::parse).transpose();
+    let schedule = schedule.map_err(|error| cannot_start(&error))?;
+    let annulet = std::env::current_exe().map_err(|error| cannot_start(&error))?;
+    let observer = namenode.observer();
+    let backups = async {
+        match schedule {
+            Some(schedule) => schedule.run(observer, annulet).await,
+            None => std::future::pending().await,
+        }
+    };
     tokio::select! {
-        ended = namenode.ended() => ended.map_err(|error| CliError::Failed(format!("stopped: {error}"))),
+        never = backups => match never {},
+        ended = namenode.ended() => ended.map_err(|error| stop_error(&error, args.supervised)),
         signal = signals.next() => {
             // With a shared store this gives up the lease. Nothing is lost if it takes too long.
             let _ = tokio::time::timeout(STOP_TIMEOUT, namenode.stop()).await;
@@ -48,6 +62,16 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
             Ok(())
         }
     }
+}
+
+/// Returns the error for a store that has ended the NameNode.
+fn stop_error(error: &StoreError, is_supervised: bool) -> CliError {
+    CliError::Failed(match error {
+        StoreError::OtherSecret { .. } if is_supervised => format!(
+            "stopped: etcd has the state of a cluster with another secret; add the former secret to the secret file as its second line. If it is lost, {SUPERVISED_DELETION_STEP}"
+        ),
+        _ => format!("stopped: {error}"),
+    })
 }
 
 /// Starts the NameNode on its store, which is in `service` or else embedded.

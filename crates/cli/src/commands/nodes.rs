@@ -15,6 +15,7 @@ pub(crate) async fn run(args: &AdminArgs) -> CliResult {
     }
     let nodes: Vec<NodeRow> = namenode.parse(&["NODES"], &document)?;
     match nodes.is_empty() {
+        true if args.cluster.is_some() => print("no nodes; \"annulet status\" shows why"),
         true => print("no nodes; start one with \"annulet datanode\""),
         false => print(&render(&nodes, Style::of_stdout())),
     }

@@ -38,6 +38,11 @@ pub(crate) async fn run(args: &RecoverArgs) -> CliResult {
             others.join(" and ")
         ))?;
     }
+    if machine.cluster.backups.is_some() && !others.is_empty() {
+        print(
+            "warning: first copy the scheduled backups to another place, because new backups without those keys will replace them.",
+        )?;
+    }
     if !args.yes {
         confirm()?;
         // Machines may have returned while the operator was reading.
@@ -85,10 +90,10 @@ async fn lost_hosts(machine: &Machine, admin: &AdminArgs) -> Result<Vec<String>,
         return Err("a NameNode leads, so the cluster has its majority; start \"annulet server\" in the place of a lost machine, or try again if the machines have failed only seconds ago".to_owned());
     }
     match members.first() {
-        None if !has_data => Err(
-            "no host answers that it has keys; run this command when the remaining machines run"
-                .to_owned(),
-        ),
+        None if !has_data => Err(format!(
+            "{} is empty, and no other host answers that it has keys; run this command when the remaining machines run",
+            cluster.data_dir.display()
+        )),
         None => Ok(lost),
         Some(host) if MachineData::of(machine).etcd_id.is_some() => Err(format!(
             "{host} has etcd's data too, so the two machines are a majority; \"annulet status\" shows why they do not work together"

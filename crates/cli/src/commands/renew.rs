@@ -1,11 +1,11 @@
 //! `annulet renew`: changes the hosts in the directory of `annulet init`, and issues a new certificate for them.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
+use annulet_net::text_file::{self, TextKind};
 use annulet_net::tls::{TlsContext, TlsOptions, TlsServerOptions};
 use tempfile::NamedTempFile;
 
@@ -19,20 +19,20 @@ use crate::output::print;
 pub(crate) fn run(args: &RenewArgs) -> CliResult {
     let dir = &args.files.dir;
     let path = dir.join(FILE_NAME);
-    let text = fs::read_to_string(&path).map_err(|error| {
+    let text = text_file::read(&path, TextKind::Settings).map_err(|error| {
         CliError::Usage(format!(
             "cannot read {}: {error}; run this command where you have run \"annulet init\", or name its directory with --dir",
             path.display()
         ))
     })?;
-    let old = ClusterConfig::parse(&path, text.as_bytes()).map_err(CliError::Usage)?;
+    let old = ClusterConfig::parse(&path, &text).map_err(CliError::Usage)?;
     let hosts = new_hosts(&old, args).map_err(CliError::Usage)?;
     let names = [&old.certificate_names[..], &args.files.name].concat();
     check_hosts(&hosts)
         .and(check_names(&[&hosts[..], &names].concat()))
         .map_err(CliError::Usage)?;
     let text = with_list(&with_list(&text, "hosts", &hosts), "certificate_names", &names);
-    let new = ClusterConfig::parse(&path, text.as_bytes()).map_err(CliError::Usage)?;
+    let new = ClusterConfig::parse(&path, &text).map_err(CliError::Usage)?;
 
     // The certificate comes first: it does no harm if the second file cannot be written.
     let mut report = String::new();

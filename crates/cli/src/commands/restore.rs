@@ -1,37 +1,43 @@
-//! `annulet restore`: loads RDB files of annulet, Redis or Valkey.
+//! `annulet restore`: loads backups, and the RDB files and append-only files of Redis or Valkey.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::path::Path;
 
 use annulet_net::clock;
 
 use crate::error::{CliError, CliResult};
 use crate::output::{self, count};
+use crate::transfer::aof::{self, RestoreSource};
 use crate::transfer::args::{LoadArgs, RestoreArgs};
 use crate::transfer::compression::CompressionPacer;
 use crate::transfer::databases::DatabaseMap;
-use crate::transfer::load::{self, LoadedKeys, RdbFile};
+use crate::transfer::load::{self, CheckReport, LoadedKeys};
 use crate::transfer::loss::{LossCounters, eviction_error};
 use crate::transfer::target::Target;
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, deadlines};
 
 pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     let stop = StopRequest::listen(deadlines::RESUME_ADVICE)?;
-    let files = args.files.iter().map(|path| open(path)).collect::<CliResult<Vec<_>>>()?;
+    let sources = args.files.iter().map(|path| RestoreSource::open(path, &stop));
+    let sources = sources.collect::<CliResult<Vec<_>>>()?;
     let RestoreArgs { load: args, allow_evictions, .. } = args;
-    let databases = choose_databases(&files, args.db.as_ref())?;
+    let databases = choose_databases(&sources, args.db.as_ref())?;
     let mut target = Target::connect(&args.node, databases).await?;
     if !args.flush {
         target.check_empty().await?;
     }
-    let mut report = load::check_all(&files, &target.databases, args, &stop)?;
+    let snapshots = sources.iter().filter_map(|source| source.snapshot.as_ref());
+    let mut report = load::check_all(snapshots, &target.databases, args, &stop)?;
+    aof::check_commands(&sources, &target, args, &mut report, &stop)?;
+    report.check_supported(args)?;
     report.check_chosen(&target.databases, "restore")?;
     report.prepare(&mut target, args).await?;
-    let loaded = fill(&mut target, &files, args, *allow_evictions, &stop).await;
+    let loaded = fill(&mut target, &sources, &report, args, *allow_evictions, &stop).await;
     let loaded = deadlines::resume(&args.node, &mut target, loaded).await?;
-    let mut text = target.summary("restored", &loaded.counts);
-    if loaded.expired > 0 {
+    let mut text = String::from_iter(sources.iter().filter_map(|it| it.caveat.clone()));
+    text += &target.summary("restored", &loaded.counts);
+    if sources.iter().any(RestoreSource::has_commands) {
+        text += "; those that have expired since the files were written are being removed";
+    } else if loaded.expired > 0 {
         text += &format!("; {} had expired", count(loaded.expired, "more key"));
     }
     if loaded.may_be_evicted {
@@ -49,10 +55,11 @@ async fn earliest_time(target: &mut Target) -> i64 {
     theirs.min(clock::unix_millis().cast_signed())
 }
 
-/// Loads the files, and checks that the target has all their keys.
+/// Loads the snapshots, checks that the target has all their keys, and replays the commands.
 async fn fill(
     target: &mut Target,
-    files: &[RdbFile],
+    sources: &[RestoreSource],
+    report: &CheckReport,
     args: &LoadArgs,
     allow_evictions: bool,
     stop: &StopRequest,
@@ -63,18 +70,32 @@ async fn fill(
     let counters = LossCounters::read(&args.node, target).await?;
     let mut loaded = LoadedKeys::default();
     let mut pacer = CompressionPacer::new(&args.node, &counters);
-    for file in files {
-        let now_ms = earliest_time(target).await;
+    for file in sources.iter().filter_map(|source| source.snapshot.as_ref()) {
+        // A later command may have removed a deadline before it passed.
+        let now_ms = if file.has_later_writes { i64::MIN } else { earliest_time(target).await };
         file.load(target, &mut pacer, now_ms, &mut loaded, stop).await?;
+    }
+    let mut has_all_keys = Ok(());
+    let has_commands = sources.iter().any(RestoreSource::has_commands);
+    if has_commands {
+        has_all_keys = target.check_counts(&loaded.counts, false).await;
+        let skipped = report.skipped_keys.clone();
+        let replayed = aof::replay_commands(sources, target, &mut pacer, skipped, stop).await;
+        replayed.map_err(|error| match stop.is_requested() {
+            true => error,
+            false => CliError::Failed(format!("{error}\nIf annulet does not support that command, restore a file without commands. {}", aof::REWRITE_ADVICE)),
+        })?;
+        // Only the target knows which keys the commands have left.
+        loaded.counts = target.key_counts().await?;
     }
     LossCounters::wait_for_delayed_evictions(&args.node, target).await?;
     let evicting = counters.evicting_node(&args.node, target).await?;
     match &evicting {
         None => {}
-        Some(node) if loaded.has_values_in_parts => {
+        Some(node) if has_commands || loaded.has_values_in_parts => {
             return Err(eviction_error(
                 node,
-                ". --allow-evictions cannot help, because a value of more than 1 MiB may be incomplete",
+                ". --allow-evictions cannot help, because a value that took several commands may be incomplete",
             ));
         }
         Some(node) if !allow_evictions => {
@@ -85,18 +106,22 @@ async fn fill(
         }
         Some(_) => loaded.may_be_evicted = true,
     }
-    let checked = target.check_counts(&loaded.counts, loaded.may_be_evicted).await;
-    checked.map(|()| loaded).map_err(|error| match files.len() {
+    let checked =
+        has_all_keys.and(target.check_counts(&loaded.counts, loaded.may_be_evicted).await);
+    checked.map(|()| loaded).map_err(|error| match sources.len() {
         1 => error,
         _ => CliError::Failed(format!("{error}. Or several files have the same key")),
     })
 }
 
 /// Returns the databases to restore. A backup of some databases says nothing about the others, so `--flush` must not delete those.
-fn choose_databases(files: &[RdbFile], chosen: Option<&DatabaseMap>) -> CliResult<DatabaseMap> {
+fn choose_databases(
+    sources: &[RestoreSource],
+    chosen: Option<&DatabaseMap>,
+) -> CliResult<DatabaseMap> {
     let mut covered = BTreeSet::new();
-    let mut covers_all = false;
-    for file in files {
+    let mut covers_all = sources.iter().any(|source| source.snapshot.is_none());
+    for file in sources.iter().filter_map(|source| source.snapshot.as_ref()) {
         let fields = file.aux_fields()?;
         if let Some(list) = fields.get(DATABASES_AUX_FIELD) {
             let listed = DatabaseMap::parse_numbers(list).map_err(|reason| file.failed(reason))?;
@@ -113,13 +138,5 @@ fn choose_databases(files: &[RdbFile], chosen: Option<&DatabaseMap>) -> CliResul
             "database {db} is not in the backup, so nothing was changed; leave it out of --db"
         ))),
         None => Ok(chosen.clone()),
-    }
-}
-
-fn open(path: &Path) -> CliResult<RdbFile> {
-    let name = path.display().to_string();
-    match File::open(path) {
-        Ok(file) => Ok(RdbFile { name, file, is_import: false }),
-        Err(error) => Err(CliError::Failed(format!("cannot open {name}: {error}"))),
     }
 }

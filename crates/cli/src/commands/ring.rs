@@ -44,6 +44,7 @@ pub(crate) async fn run(args: &AdminArgs) -> CliResult {
     }
     let ring: RingReply = namenode.parse(&["RING"], &document)?;
     match ring.arcs.is_empty() {
+        true if args.cluster.is_some() => print("the ring is empty; \"annulet status\" shows why"),
         true => print("the ring is empty; start a node with \"annulet datanode\""),
         false => print(&render(&ring, Style::of_stdout())),
     }

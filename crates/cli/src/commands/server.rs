@@ -16,7 +16,7 @@ use crate::signals::{HangupAction, StopSignals};
 use crate::supervisor::child::{ChildCommand, ChildProcess};
 use crate::supervisor::etcd::LocalEtcd;
 use crate::supervisor::machine::Machine;
-use crate::supervisor::machine_state::{self, MachineData, Problems, Survey};
+use crate::supervisor::machine_state::{self, ETCD_WAITS, MachineData, Problems, Survey};
 
 const DATANODE: &str = "datanode";
 const NAMENODE: &str = "namenode";
@@ -202,9 +202,9 @@ impl Server<'_> {
                 }
             };
             let wait = match MachineData::of(self.machine).etcd_id {
-                Some(_) => "etcd has started, and waits for a majority of its members".to_owned(),
+                Some(_) => format!("{ETCD_WAITS} for a majority of its members"),
                 None => format!(
-                    "etcd has started, and waits for its vote; if that lasts, stop this machine, move {} away, and start it again",
+                    "{ETCD_WAITS} for its vote; if that lasts, stop this machine, move {} away, and start it again",
                     self.machine.path(ETCD).display()
                 ),
             };
@@ -222,16 +222,7 @@ impl Server<'_> {
             };
             // etcd ends without an error when its member was removed.
             let problem = outcome.err().unwrap_or("etcd has ended".to_owned());
-            let advice = match self.machine.has_etcd_data() {
-                true => format!(
-                    "If this machine was replaced, drain it and switch it off. If etcd's data is damaged on this machine only, move {} away.",
-                    self.machine.path(ETCD).display()
-                ),
-                false => format!(
-                    "Check that no firewall blocks port {}.",
-                    self.machine.cluster.ports.etcd_peer
-                ),
-            };
+            let advice = local_etcd.advice(&problem);
             self.problems.report(ETCD, format!("{problem}. {advice}"));
             etcd.back_off().await;
         }

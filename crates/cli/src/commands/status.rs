@@ -25,7 +25,10 @@ pub(crate) async fn run(args: &StatusArgs) -> CliResult {
     if args.admin.json {
         return print(&document);
     }
-    let status = namenode.parse(&["STATUS"], &document)?;
+    let mut status: Status = namenode.parse(&["STATUS"], &document)?;
+    if let Some(cluster) = args.admin.cluster.as_ref().filter(|it| it.uses_etcd()) {
+        status.warnings.extend(machine_state::problems_of_others(cluster, &status.namenodes).await);
+    }
     let nodes: Vec<NodeRow> = namenode.query(&["NODES"]).await?;
     print(&render::render(&status, &nodes, Style::of_stdout()))
 }

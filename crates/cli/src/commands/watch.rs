@@ -6,8 +6,8 @@ mod json;
 use annulet_client::{Change, Client, Error, Options};
 use annulet_net::clock;
 
-use crate::admin_client::{AdminClient, DepartureReason};
-use crate::args::WatchArgs;
+use crate::admin_client::{AdminClient, DepartureReason, namenode_advice};
+use crate::args::{AdminArgs, WatchArgs};
 use crate::error::{CliError, CliResult};
 use crate::output::{Colour, Style, print, time_of_day};
 use crate::secret;
@@ -60,20 +60,20 @@ async fn connect(args: &WatchArgs) -> CliResult<Client> {
     options
         .connect([args.admin.namenode()])
         .await
-        .map_err(|error| connect_error(args.admin.namenode(), &error))
+        .map_err(|error| connect_error(&args.admin, &error))
 }
 
-/// Returns the error for a topology at `address` that cannot be watched, with what to do.
-fn connect_error(address: &str, error: &Error) -> CliError {
+/// Returns the error for a topology that cannot be watched, with what to do.
+fn connect_error(args: &AdminArgs, error: &Error) -> CliError {
+    let address = args.namenode();
     let reason = match error {
         Error::NoCluster { tried } => tried.iter().map(|(_, reason)| reason.clone()).collect(),
         other => other.to_string(),
     };
     let advice = match reason.starts_with("NOAUTH") {
         true => secret::ADVICE,
-        false => {
-            "start a NameNode with \"annulet namenode\" or name another with --namenode HOST:PORT"
-        }
+        false if args.cluster.is_some() => "\"annulet status\" shows why",
+        false => &namenode_advice(),
     };
     CliError::Failed(format!("cannot watch the topology at {address}: {reason}; {advice}"))
 }

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use annulet_datanode::Config as DataNodeConfig;
 use annulet_namenode::Config as NameNodeConfig;
 use annulet_net::settings::SettingsTable;
-use annulet_net::tcp;
+use annulet_net::{tcp, text_file};
 use serde::de::DeserializeOwned;
 
 use super::{ConfigSource, parse_table, read_file, values_as_text};
@@ -22,6 +23,8 @@ pub(crate) const DEFAULT_PATH: &str = "/etc/annulet/annulet.toml";
 
 /// The number of members of etcd.
 const ETCD_MEMBERS: usize = 3;
+/// The default of `backup_keep`.
+const BACKUPS_KEPT: usize = 3;
 /// The settings that `annulet server` derives from the hosts and the ports.
 const DERIVED_SETTINGS: &str = "listen bind announce id namenode etcd etcd_ca_cert_file etcd_cert_file etcd_user etcd_password_file \
     kubernetes_store sentinel_listen dashboard_listen metrics_listen";
@@ -29,6 +32,8 @@ const DERIVED_SETTINGS: &str = "listen bind announce id namenode etcd etcd_ca_ce
 /// The content of the file. All paths are absolute.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterConfig {
+    /// The path of the file itself.
+    pub(crate) path: PathBuf,
     /// The IP address or DNS name of each machine: at least one.
     pub(crate) hosts: Vec<String>,
     /// The names that the certificate has besides the hosts.
@@ -39,12 +44,26 @@ pub(crate) struct ClusterConfig {
     pub(crate) secret_file: PathBuf,
     /// The private key by which the members of etcd recognize each other and their clients.
     pub(crate) etcd_key_file: PathBuf,
+    /// `None` without `backup_interval`.
+    pub(crate) backups: Option<BackupSettings>,
     /// The settings of the DataNodes as text, by their names with underscores.
     pub(crate) datanode_settings: BTreeMap<String, String>,
     /// The settings of the NameNodes as text, by their names with underscores.
     pub(crate) namenode_settings: BTreeMap<String, String>,
     /// The parsed `datanode_settings`.
     pub(crate) datanode: DataNodeConfig,
+}
+
+/// The settings of scheduled backups.
+#[derive(Debug, Clone)]
+pub(crate) struct BackupSettings {
+    pub(crate) interval_s: u64,
+    /// How many backups a machine keeps: at least one.
+    pub(crate) keep: usize,
+    /// `None` for the folder `backups` in the data directory.
+    pub(crate) directory: Option<PathBuf>,
+    /// The name and the password file of an ACL user.
+    pub(crate) user: Option<(String, PathBuf)>,
 }
 
 /// The ports, which are the same on each machine. `None` stands for a port that is closed.
@@ -75,7 +94,7 @@ impl ClusterConfig {
     }
 
     /// Parses the content of the file at `path`.
-    pub(crate) fn parse(path: &Path, content: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(path: &Path, content: &str) -> Result<Self, String> {
         let name = path.display().to_string();
         let source = ConfigSource::File(&name);
         let path = std::path::absolute(path).map_err(|error| format!("{name}: {error}"))?;
@@ -90,12 +109,14 @@ impl ClusterConfig {
             Ok(beside(&file.take(key)?.unwrap_or_else(|| default.to_owned())))
         };
         let mut config = Self {
+            path: path.clone(),
             hosts,
             data_dir: take_path("data_dir", "/var/lib/annulet")?,
             secret_file: take_path("secret_file", "secret")?,
             etcd_key_file: take_path("etcd_key_file", "etcd.key")?,
             certificate_names: file.take("certificate_names")?.unwrap_or_default(),
             ports: file.take_ports()?,
+            backups: file.take_backups(beside)?,
             datanode_settings: BTreeMap::new(),
             namenode_settings: BTreeMap::new(),
             datanode: DataNodeConfig::default(),
@@ -123,8 +144,10 @@ impl ClusterConfig {
             }
         }
         if let Some(file) = password_file {
-            let password = read_password(&beside(&file))
-                .map_err(|reason| source.error("password_file", &reason))?;
+            let file = beside(&file);
+            let password = text_file::read_password(&file).map_err(|error| {
+                source.error("password_file", &format!("cannot read {}: {error}", file.display()))
+            })?;
             if config.datanode_settings.insert("requirepass".to_owned(), password).is_some() {
                 return Err(source.error("requirepass", "password_file is set too; remove one"));
             }
@@ -176,6 +199,36 @@ impl OwnSettings<'_> {
         value.map_err(|error| self.source.error(key, error.message()))
     }
 
+    /// `resolve` makes a path absolute.
+    fn take_backups(
+        &mut self,
+        resolve: impl Fn(&str) -> PathBuf,
+    ) -> Result<Option<BackupSettings>, String> {
+        let source = self.source;
+        let keep = self.take("backup_keep")?.map_or(BACKUPS_KEPT, NonZeroUsize::get);
+        let directory = self.take::<String>("backup_dir")?.map(|it| resolve(&it));
+        let user = match (self.take("backup_user")?, self.take::<String>("backup_password_file")?) {
+            (Some(name), Some(file)) => Some((name, resolve(&file))),
+            (None, None) => None,
+            _ => {
+                return Err(source.error("backup_user", "set backup_password_file too, or neither"));
+            }
+        };
+        let interval = match self.table.remove("backup_interval") {
+            Some(interval) => interval,
+            None if directory.is_none() => return Ok(None),
+            None => return Err(source.error("backup_dir", "backups also need backup_interval")),
+        };
+        let interval = interval.as_str().and_then(|it| humantime::parse_duration(it).ok());
+        let interval_s = interval.map(|it| it.as_secs()).filter(|it| *it > 0).ok_or_else(|| {
+            source.error(
+                "backup_interval",
+                "expected a time in quotes, such as \"30m\", \"6h\" or \"1d\"",
+            )
+        })?;
+        Ok(Some(BackupSettings { interval_s, keep, directory, user }))
+    }
+
     fn take_ports(&mut self) -> Result<Ports, String> {
         let client = self.take("port")?.unwrap_or(7001);
         if !(2..=65_000).contains(&client) {
@@ -192,15 +245,6 @@ impl OwnSettings<'_> {
             dashboard: optional("dashboard_port")?,
             metrics: optional("metrics_port")?,
         })
-    }
-}
-
-fn read_password(path: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(format!("{} is empty; write a password into it", path.display())),
-        password => Ok(password.to_owned()),
     }
 }
 
@@ -262,7 +306,7 @@ mod tests {
     use super::*;
 
     fn parse(content: &str) -> Result<ClusterConfig, String> {
-        ClusterConfig::parse(Path::new("/etc/a/annulet.toml"), content.as_bytes())
+        ClusterConfig::parse(Path::new("/etc/a/annulet.toml"), content)
     }
 
     #[test]
@@ -301,6 +345,9 @@ mod tests {
             ("hosts = ['a']\nlisten = 'a:1'", "listen: this follows from hosts"),
             ("hosts = ['a']\nmaxmemroy = '1gb'", "did you mean maxmemory?"),
             ("hosts = ['a']\nreplicas = 99", "replicas: argument must be between"),
+            ("hosts = ['a']\nbackup_interval = 6", "backup_interval: expected a time"),
+            ("hosts = ['a']\nbackup_dir = 'b'", "backups also need backup_interval"),
+            ("hosts = ['a']\nbackup_interval = '1h'\nbackup_keep = 0", "backup_keep: invalid"),
             ("hosts = ['a']\npassword_file = 'p'", "cannot read /etc/a/p"),
         ] {
             let error = parse(content).expect_err(content);

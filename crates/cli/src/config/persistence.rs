@@ -57,7 +57,7 @@ impl RedisPersistence {
         });
         let logs = [&self.aof_directory, &self.aof_file].into_iter().flat_map(existing).map(|path| {
             format!(
-                "{path} is NOT loaded, because annulet cannot read Redis's append-only files. They may be newer than an RDB file. Start Redis with them, and copy its keys with \"annulet import\"."
+                "{path} is NOT loaded at the start, and may be newer than an RDB file. To load its keys, run \"annulet restore {path} --node HOST:PORT\". Then move it away."
             )
         });
         let is_unused =

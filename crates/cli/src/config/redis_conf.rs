@@ -44,10 +44,9 @@ const LOG_LEVELS: [(&str, &str); 5] = [
 ];
 
 /// Returns whether a file has Redis's format and is not TOML. The first setting decides, unless the name ends with `.toml`.
-pub(super) fn is_redis_format(path: &Path, content: &[u8]) -> bool {
+pub(super) fn is_redis_format(path: &Path, content: &str) -> bool {
     let extension = path.extension().unwrap_or_default();
-    let text = String::from_utf8_lossy(content);
-    let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let mut lines = content.lines().map(str::trim);
     let Some(line) = lines.find(|line| !line.is_empty() && !line.starts_with('#')) else {
         return extension == "conf";
     };
@@ -102,7 +101,7 @@ impl RedisConf {
     pub(super) fn apply_file(
         &mut self,
         path: &Path,
-        content: &[u8],
+        content: &str,
         dir_flag: Option<&Path>,
         settings: &mut DataNodeSettings,
     ) -> Result<(), String> {

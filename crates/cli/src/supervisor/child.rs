@@ -36,6 +36,8 @@ pub(crate) struct ChildCommand {
     pub(crate) arguments: Vec<String>,
     /// Variables that the child gets unless the parent has them. Unlike arguments, they are hidden from other users.
     pub(crate) default_variables: BTreeMap<String, String>,
+    /// Whether the child gets exactly those variables, and none of the parent's.
+    pub(crate) is_isolated: bool,
     /// Whether the child's stdout goes to the log too, besides its stderr.
     pub(crate) logs_stdout: bool,
 }
@@ -46,7 +48,7 @@ pub(crate) struct ChildProcess {
     name: &'static str,
     /// The path of this program, from its start: after an upgrade, the system would report the path of a deleted file.
     annulet: PathBuf,
-    /// The process, and the thread that copies its output and returns the last line.
+    /// The process, and the thread that copies its output and returns its last message.
     running: Option<(Child, JoinHandle<String>)>,
     backoff: Backoff,
 }
@@ -62,7 +64,7 @@ impl ChildProcess {
     /// Must be called on the main thread, because the kernel kills a child when the *thread* ends that has started it.
     ///
     /// # Errors
-    /// Unless the process ends with the exit code 0. The text has its last line of output.
+    /// Unless the process ends with the exit code 0. The text has its last message.
     pub(crate) async fn run(&mut self, command: &ChildCommand) -> Result<(), String> {
         assert!(self.running.is_none(), "{} runs already", self.name);
         assert_eq!(std::thread::current().name(), Some("main"));
@@ -108,7 +110,8 @@ impl ChildProcess {
         let mut command = Command::new(&self.annulet);
         command.args(["run-child", &process::id().to_string()]);
         command.arg(&child.program).arg("--").args(&child.arguments);
-        command.envs(child.default_variables.iter().filter(|it| std::env::var_os(it.0).is_none()));
+        command.env_clear().envs(&child.default_variables);
+        command.envs(std::env::vars_os().filter(|_| !child.is_isolated));
         for variable in FLAG_VARIABLES {
             command.env_remove(variable);
         }
@@ -132,31 +135,44 @@ impl ChildProcess {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let last_line = self.running.take().and_then(|(_, copier)| copier.join().ok());
+        let reason = self.running.take().and_then(|(_, copier)| copier.join().ok());
         match status.code() {
             Some(0) => Ok(()),
-            Some(_) => {
-                let last_line = last_line.unwrap_or_default();
-                let reason = last_line.strip_prefix("annulet: ").unwrap_or(&last_line);
-                // etcd logs JSON, with a stack trace.
-                let fields: serde_json::Value = serde_json::from_str(reason).unwrap_or_default();
-                let reason = fields["error"].as_str().or(fields["msg"].as_str()).unwrap_or(reason);
-                Err(format!("{} has failed: {reason}", self.name))
-            }
+            Some(_) => Err(format!("{} has failed: {}", self.name, reason.unwrap_or_default())),
             None => Err(format!("{} has ended ({status})", self.name)),
         }
     }
 }
 
-/// Copies the output of a child to stderr, with its name before each line. Returns the last line.
+/// Copies the output of a child to stderr, with its name before each line. Returns its last message.
 fn copy_to_log(name: &str, output: io::PipeReader) -> String {
-    let mut last_line = String::new();
+    let mut message = String::new();
+    let mut is_final = false;
     for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
-        last_line = String::from_utf8_lossy(&line).into_owned();
+        let line = String::from_utf8_lossy(&line);
         // One write for each line keeps the lines of several children apart. stderr may be closed.
-        let _ = io::stderr().write_all(format!("{name:<8} | {last_line}\n").as_bytes());
+        let _ = io::stderr().write_all(format!("{name:<8} | {line}\n").as_bytes());
+        if let Some(reason) = fatal_reason(&line) {
+            (message, is_final) = (reason, true);
+        } else if !is_final {
+            message = line.into_owned();
+        }
     }
-    last_line
+    message
+}
+
+/// Returns the reason in a line with which a child gives up. Advice, a usage text or a stack trace may follow such a line.
+fn fatal_reason(line: &str) -> Option<String> {
+    if let Some(reason) = line.strip_prefix("annulet: ") {
+        return Some(reason.to_owned());
+    }
+    // etcd logs JSON.
+    let fields: BTreeMap<String, serde_json::Value> = serde_json::from_str(line).ok()?;
+    fields.get("level").filter(|it| *it == "fatal" || *it == "panic")?;
+    let text = |name: &str| fields.get(name)?.as_str().map(str::to_owned);
+    let versions = fields.keys().filter(|name| name.ends_with("version"));
+    let versions = versions.filter_map(|name| Some(format!("{name} is {}", text(name)?)));
+    Some(Vec::from_iter(text("msg").into_iter().chain(text("error")).chain(versions)).join("; "))
 }
 
 /// Replaces this process with a program that the kernel kills when the parent ends. Returns only if that fails.

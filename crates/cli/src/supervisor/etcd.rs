@@ -12,7 +12,6 @@
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +21,12 @@ use annulet_namenode::etcd::{EtcdMember, EtcdRole, Gateway};
 use annulet_net::{random, task};
 
 use super::child::ChildCommand;
+use super::etcd_program::EtcdProgram;
 use super::machine::Machine;
 use super::machine_state::{self, MachineData, Problems, Survey};
 use crate::certificates::{CertificateKey, PERMANENT_DAYS};
 use crate::config::with_port;
 use crate::error::{CliError, CliResult};
-
-/// etcd's flags for which a variable of `annulet server` can give another value, as in `ETCD_LOG_LEVEL=info`.
-const DEFAULT_FLAGS: [(&str, &str); 6] = [
-    // A takeover waits for etcd's election, and then for the old NameNode's lease, which etcd prolongs by one election timeout.
-    ("heartbeat-interval", "40"),
-    ("election-timeout", "400"),
-    // A member that was cut off or stalled causes no election when it returns.
-    ("pre-vote", "true"),
-    // etcd keeps this many changes in memory.
-    ("snapshot-count", "1000"),
-    ("logger", "zap"),
-    ("log-level", "error"),
-];
 
 /// How often a member that has started asks for its vote.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,7 +36,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// This machine's member of etcd.
 pub(crate) struct LocalEtcd {
     machine: Arc<Machine>,
-    program: PathBuf,
+    program: EtcdProgram,
     ca_file: PathBuf,
     cert_file: PathBuf,
     /// Whether `annulet recover` has asked for a new etcd, which has no data yet.
@@ -63,16 +50,9 @@ impl LocalEtcd {
     /// no renewal, also not for a new address, and no certificate of an application gives access to etcd.
     ///
     /// # Errors
-    /// When etcd is not installed, or a file cannot be used.
+    /// When etcd is missing or too old, or a file cannot be used.
     pub(crate) fn prepare(machine: Arc<Machine>) -> CliResult<Self> {
-        let is_program = |path: &PathBuf| {
-            path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
-        };
-        let folders = std::env::var_os("PATH").unwrap_or_default();
-        let program = std::env::split_paths(&folders).map(|it| it.join("etcd")).find(is_program);
-        let program = program.ok_or_else(|| CliError::Usage(
-            "the program etcd is not on the PATH; install etcd 3.4 or later: \"apt-get install etcd-server\" on Debian and Ubuntu, or the package etcd elsewhere".to_owned(),
-        ))?;
+        let program = EtcdProgram::find()?;
         let key = CertificateKey::read(&machine.cluster.etcd_key_file).map_err(|error| {
             CliError::Usage(format!("{error}; copy the whole directory of \"annulet init\""))
         })?;
@@ -126,13 +106,46 @@ impl LocalEtcd {
             EtcdStart::Join(members) => {
                 let mut errors = Vec::new();
                 for host in members {
-                    match self.join_through(host).await {
+                    let address = with_port(host, machine.cluster.ports.etcd_client);
+                    let joined = match self.request(address, Gateway::cluster_version).await {
+                        Ok(version) => {
+                            // A learner that cannot start would keep all other machines from joining.
+                            self.program.check_can_join(host, &version)?;
+                            self.join_through(host).await
+                        }
+                        Err(error) => Err(self.describe_refusal(host, error)),
+                    };
+                    match joined {
                         Ok(command) => return Ok(command),
                         Err(error) => errors.push(error),
                     }
                 }
                 Err(format!("this machine cannot join etcd yet: {}", errors.join("; ")))
             }
+        }
+    }
+
+    /// Returns what to do about the `problem` with which etcd has ended.
+    pub(crate) fn advice(&self, problem: &str) -> String {
+        let data = self.machine.path("etcd");
+        let data = data.display();
+        let has = |texts: &[&str]| texts.iter().any(|it| problem.contains(it));
+        if has(&["no space left", "quota exceeded"]) {
+            format!("Free some space on the disk of {data}, and etcd starts by itself.")
+        } else if has(&["permission denied", "read-only file system"]) {
+            format!("Make {data} writable for the user who runs annulet.")
+        } else if has(&["downgrade", "schema"]) {
+            "A newer etcd has written this data; install that version again.".to_owned()
+        } else if has(&["address already in use"]) {
+            "Stop the program that uses this port, which \"ss -ltnp\" shows.".to_owned()
+        } else if has(&["environment variable", "failed to verify flags"]) {
+            "Correct or remove the variable that begins with ANNULET_ETCD__.".to_owned()
+        } else if self.machine.has_etcd_data() {
+            format!(
+                "If this machine was replaced, drain it and switch it off. If etcd's data is damaged on this machine only, move {data} away."
+            )
+        } else {
+            format!("Check that no firewall blocks port {}.", self.machine.cluster.ports.etcd_peer)
         }
     }
 
@@ -237,6 +250,7 @@ impl LocalEtcd {
             etcd_key_file: Some(self.machine.cluster.etcd_key_file.clone()),
             // A request may take half of this time.
             etcd_lease_s: 6,
+            is_supervised: true,
             ..Default::default()
         };
         let etcd =
@@ -249,29 +263,7 @@ impl LocalEtcd {
     async fn join_through(&self, host: &str) -> Result<ChildCommand, String> {
         let cluster = &self.machine.cluster;
         let address = || with_port(host, cluster.ports.etcd_client);
-        let refused = |error: RemoteError| match error {
-            RemoteError::Misconfigured(text) if text.starts_with("TLS") => format!(
-                "etcd on {host} refuses this machine's etcd.key; copy the same directory of \"annulet init\" to all machines"
-            ),
-            RemoteError::Unavailable(text) if text.contains("no leader") => format!(
-                "etcd on {host} has no quorum; start the other machines, or if they are lost for good, run \"annulet recover\" on {host}"
-            ),
-            RemoteError::Unavailable(text) if text.starts_with("cannot reach") => format!(
-                "etcd on {host} does not answer; check that no firewall blocks the ports {} and {}",
-                cluster.ports.etcd_client, cluster.ports.etcd_peer
-            ),
-            RemoteError::Unavailable(text)
-                if text.contains("unhealthy") || text.contains("not enough started") =>
-            {
-                format!(
-                    "etcd on {host} accepts a new member only after all its members have been connected for 5 s"
-                )
-            }
-            RemoteError::Misconfigured(text) if text.contains("learner") => {
-                format!("etcd on {host} waits until another machine has finished joining")
-            }
-            error => error.to_string(),
-        };
+        let refused = |error| self.describe_refusal(host, error);
         let members = self.request(address(), Gateway::members).await.map_err(refused)?;
 
         let own_url = self.peer_url(&self.machine.host);
@@ -308,6 +300,34 @@ impl LocalEtcd {
         ]))
     }
 
+    /// Returns why the member on `host` does not let this machine join, with the remedy.
+    fn describe_refusal(&self, host: &str, error: RemoteError) -> String {
+        let cluster = &self.machine.cluster;
+        match error {
+            RemoteError::Misconfigured(text) if text.starts_with("TLS") => format!(
+                "etcd on {host} refuses this machine's etcd.key; copy the same directory of \"annulet init\" to all machines"
+            ),
+            RemoteError::Unavailable(text) if text.contains("no leader") => format!(
+                "etcd on {host} has no quorum; start the other machines, or if they are lost for good, run \"annulet recover\" on {host}"
+            ),
+            RemoteError::Unavailable(text) if text.starts_with("cannot reach") => format!(
+                "etcd on {host} does not answer; check that no firewall blocks the ports {} and {}",
+                cluster.ports.etcd_client, cluster.ports.etcd_peer
+            ),
+            RemoteError::Unavailable(text)
+                if text.contains("unhealthy") || text.contains("not enough started") =>
+            {
+                format!(
+                    "etcd on {host} accepts a new member only after all its members have been connected for 5 s"
+                )
+            }
+            RemoteError::Misconfigured(text) if text.contains("learner") => {
+                format!("etcd on {host} waits until another machine has finished joining")
+            }
+            error => error.to_string(),
+        }
+    }
+
     fn peer_url(&self, host: &str) -> String {
         format!("https://{}", with_port(host, self.machine.cluster.ports.etcd_peer))
     }
@@ -334,22 +354,7 @@ impl LocalEtcd {
                 format!("--{side}key-file={}", cluster.etcd_key_file.display()),
             ]);
         }
-        // etcd refuses a flag if it has the variable too.
-        let variable = |flag: &str| format!("ETCD_{}", flag.replace('-', "_").to_ascii_uppercase());
-        let defaults = DEFAULT_FLAGS.iter().filter(|it| std::env::var_os(variable(it.0)).is_none());
-        arguments.extend(defaults.map(|(flag, value)| format!("--{flag}={value}")));
-        let mut command =
-            ChildCommand { program: self.program.clone(), arguments, ..Default::default() };
-        // These are variables, because not every release of etcd knows them, and an unknown flag would stop it.
-        let mut set = |name: &str, value: &str| {
-            command.default_variables.insert(variable(name), value.to_owned())
-        };
-        // The key proves the membership. A machine's packets may come from another address than its listed one.
-        set("experimental-peer-skip-client-san-verification", "true");
-        if cfg!(target_arch = "aarch64") {
-            set("unsupported-arch", "arm64");
-        }
-        command
+        self.program.command(arguments)
     }
 }
 

@@ -10,13 +10,16 @@ use annulet_net::secret::Secret;
 use annulet_net::tls::{TlsConfigError, TlsContext};
 use annulet_net::{clock, tcp};
 
+use super::backups::BackupSchedule;
 use super::child::ChildCommand;
 use crate::args::MachineArgs;
-use crate::config::{ClusterConfig, local_ip, with_port};
+use crate::config::{BackupSettings, ClusterConfig, local_ip, with_port};
 use crate::error::{CliError, CliResult};
 
 /// The memory that the DataNode leaves to etcd, in bytes.
 const ETCD_MEMORY_BYTES: u64 = 192 << 20;
+/// The disk space that the DataNode leaves to etcd, in bytes. etcd's log grows from two files of 64 MB to seven.
+const ETCD_DISK_BYTES: u64 = 384 << 20;
 /// The memory that the DataNode leaves to the NameNode, in bytes.
 const NAMENODE_MEMORY_BYTES: u64 = 64 << 20;
 /// How long a start waits for ports that are in use, in milliseconds. The children of a killed server keep theirs until they have ended.
@@ -209,6 +212,8 @@ impl Machine {
             ("sentinel-listen", ports.sentinel.map(|port| self.listen(port))),
             ("metrics-listen", ports.metrics.map(|port| self.listen(port))),
             ("reserved-memory", Some(reserved_bytes.to_string())),
+            ("opens-when-loaded", Some(self.cluster.uses_etcd().to_string())),
+            ("reserved-disk", self.runs_namenode().then(|| ETCD_DISK_BYTES.to_string())),
             ("log-level", log_level.map(str::to_owned)),
         ];
         self.command("datanode", &flags, &settings)
@@ -225,11 +230,27 @@ impl Machine {
             ("listen", Some(self.listen(ports.namenode))),
             ("announce", Some(with_port(&self.host, ports.namenode))),
             ("supervised", Some(true.to_string())),
+            ("backups", self.backup_schedule().and_then(|it| serde_json::to_string(&it).ok())),
             ("dashboard-listen", ports.dashboard.map(|port| self.listen(port))),
             ("metrics-listen", ports.metrics.map(|port| self.listen(port - 1))),
             ("log-level", log_level.map(str::to_owned)),
         ];
         self.command("namenode", &[&flags, etcd_flags].concat(), &self.cluster.namenode_settings)
+    }
+
+    fn backup_schedule(&self) -> Option<BackupSchedule> {
+        let BackupSettings { interval_s, keep, directory, user } = self.cluster.backups.clone()?;
+        let others = self.cluster.hosts.iter().filter(|it| **it != self.host);
+        let hosts = [&self.host].into_iter().chain(others);
+        Some(BackupSchedule {
+            interval_s,
+            keep,
+            directory: directory.unwrap_or_else(|| self.path("backups")),
+            user,
+            host: self.host.clone(),
+            config: self.cluster.path.clone(),
+            nodes: hosts.map(|it| with_port(it, self.cluster.ports.client)).collect(),
+        })
     }
 
     /// Returns a command of this program. The variables of this process override `settings`, and nothing overrides `flags`.
@@ -250,6 +271,7 @@ impl Machine {
             program: self.annulet.clone(),
             arguments,
             default_variables: variables.collect(),
+            is_isolated: false,
             // The NameNode's banner tells how to start DataNodes by hand.
             logs_stdout: name != "namenode",
         }

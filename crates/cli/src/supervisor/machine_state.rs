@@ -12,6 +12,7 @@ use std::time::Duration;
 use annulet_net::secret::{Secret, constant_time_eq};
 use annulet_net::tls::TlsContext;
 use annulet_net::{http, random, tcp};
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -23,6 +24,9 @@ use crate::config::{ClusterConfig, Ports, with_port};
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest answer, in bytes.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+
+/// How the problem of a machine begins whose etcd runs, but does not serve.
+pub(crate) const ETCD_WAITS: &str = "etcd has started, and waits";
 
 /// What a machine has on its disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +117,13 @@ pub(crate) struct MachineState {
     problems: BTreeSet<String>,
     /// One proof for each line of the secret.
     proofs: Vec<String>,
+}
+
+impl MachineState {
+    /// Returns a line for each problem of the machine `host`.
+    fn describe(&self, host: &str) -> impl Iterator<Item = String> {
+        self.problems.iter().map(move |it| format!("{host}: {}", it.replace(char::is_control, " ")))
+    }
 }
 
 /// Why a machine's state is unknown.
@@ -247,6 +258,19 @@ async fn ask_one(host: String, port: u16, secret: Secret) -> Result<MachineState
     }
 }
 
+/// Returns the problems of the machines whose NameNodes are not among those that run. A machine that is slow to answer is left out.
+pub(crate) async fn problems_of_others(cluster: &ClusterConfig, running: &[String]) -> Vec<String> {
+    let Ok(secret) = Secret::from_file(&cluster.secret_file) else { return Vec::new() };
+    let is_missing = |host: &&String| !running.contains(&with_port(host, cluster.ports.namenode));
+    let problems_of = async |host: &String| {
+        let state = ask_one(host.clone(), cluster.ports.server, secret.clone());
+        let state = tokio::time::timeout(TIMEOUT / 4, state).await.ok()?.ok()?;
+        Some(Vec::from_iter(state.describe(host)))
+    };
+    let answers = join_all(cluster.namenode_hosts().iter().filter(is_missing).map(problems_of));
+    answers.await.into_iter().flatten().flatten().collect()
+}
+
 /// Returns lines that say why NameNodes are missing, from the states of their machines.
 pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
     let secret = match Secret::from_file(&cluster.secret_file) {
@@ -259,12 +283,7 @@ pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
         match answer {
             Err(error) => lines.push(format!("  - {}", error.describe(host))),
             Ok(state) if state.problems.is_empty() => lines.push(format!("  - {host} runs")),
-            Ok(state) => lines.extend(
-                state
-                    .problems
-                    .iter()
-                    .map(|it| format!("  - {host}: {}", it.replace(char::is_control, " "))),
-            ),
+            Ok(state) => lines.extend(state.describe(host).map(|it| format!("  - {it}"))),
         }
     }
     let states =
@@ -281,7 +300,9 @@ pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
             "Two of these three machines must run with their data. If the other two are lost for good, run \"annulet recover\" on {survivor}."
         ));
     }
-    if states.len() == answers.len() {
+    // Any other problem has its own advice.
+    let mut problems = states.iter().flat_map(|it| &it.1.problems);
+    if states.len() == answers.len() && problems.all(|it| it.starts_with(ETCD_WAITS)) {
         let Ports { namenode, etcd_client, etcd_peer, .. } = cluster.ports;
         lines.push(format!("If this lasts, check that no firewall blocks the ports {namenode}, {etcd_client} and {etcd_peer}."));
     }

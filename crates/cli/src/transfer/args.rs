@@ -69,8 +69,8 @@ pub(crate) struct LoadArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// RDB files: one of `annulet backup`, or one of each Redis or Valkey primary
-    #[arg(required = true, value_name = "FILE")]
+    /// An RDB file, an append-only file or an append-only directory: one of `annulet backup`, or one of each Redis or Valkey primary
+    #[arg(required = true, value_name = "PATH")]
     pub(crate) files: Vec<PathBuf>,
     /// Do not fail if nodes evict keys during the restore, which happens if a cache has filled their memory. Some restored keys may then be missing
     #[arg(long)]
@@ -89,12 +89,15 @@ pub(crate) struct ImportArgs {
     /// Copy nothing: watch the source's commands, and report which databases can be sharded. Needs no annulet cluster. Uses MONITOR, which slows the source
     #[arg(long, conflicts_with_all = ["once", "flush"])]
     pub(crate) check: bool,
-    /// Begin to copy at once. Otherwise the import first runs a short check, and proposes which databases to shard or unshard
-    #[arg(long, conflicts_with_all = ["check", "duration"])]
-    pub(crate) skip_check: bool,
-    /// How long the check watches the source [default: 10, or 60 with --check]
+    /// Begin to copy at once, which is the default
+    #[arg(long, hide = true, conflicts_with_all = ["check", "duration"])]
+    skip_check: bool,
+    /// How long the check watches the source [default: 60]. Without --check, the import runs the check first, and proposes which databases to shard or unshard
     #[arg(long, value_name = "SECONDS")]
     pub(crate) duration: Option<u64>,
+    /// Import even if the source is at its maxmemory, or has no room for a replication backlog. A full cache then evicts up to repl-backlog-size of its keys, and other sources refuse writes
+    #[arg(long)]
+    pub(crate) allow_source_evictions: bool,
     /// The password of the source, if the URL has none
     #[arg(long, value_name = "PASSWORD", env = "ANNULET_SOURCE_PASSWORD", hide_env_values = true)]
     pub(crate) source_password: Option<String>,

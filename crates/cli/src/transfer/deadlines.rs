@@ -19,17 +19,19 @@ const SUSPENDABLE_MS_MAX: i64 = (SUSPENDED_DEADLINES.end - SUSPENDED_DEADLINES.s
 /// Returns the suspended form of a deadline or time to live in milliseconds.
 ///
 /// # Errors
-/// The reason, for a deadline that would be taken for a suspended one. In an import, those of hash fields must also keep their
+/// The reason, for a deadline that would be taken for a suspended one. If writes follow, those of hash fields must also keep their
 /// order, for the options GT and LT of later writes.
 pub(crate) fn suspended(
     millis: i64,
     is_hash_field: bool,
-    is_import: bool,
+    has_later_writes: bool,
 ) -> Result<i64, &'static str> {
     match millis {
         ..SUSPENDABLE_MS_MAX => Ok(millis.max(1) + SHIFT_MS),
         _ if millis >= SHIFT_MS + SUSPENDABLE_MS_MAX => Ok(millis),
-        _ if is_hash_field && is_import => Err("a field expires between the years 2286 and 4188"),
+        _ if is_hash_field && has_later_writes => {
+            Err("a field expires between the years 2286 and 4188")
+        }
         SUSPENDABLE_MS_MAX..SHIFT_MS => Ok(millis),
         _ => Err("it expires between the years 3871 and 4188"),
     }
@@ -39,7 +41,10 @@ pub(crate) fn suspended(
 ///
 /// # Errors
 /// The reason, if the deadline is not a number or cannot be suspended.
-pub(crate) fn suspend(words: &mut CommandArgs<'_>, is_import: bool) -> Result<(), &'static str> {
+pub(crate) fn suspend(
+    words: &mut CommandArgs<'_>,
+    has_later_writes: bool,
+) -> Result<(), &'static str> {
     let Some(spec) = words.first().and_then(|name| find(name)) else { return Ok(()) };
     spec.adapt_replicated(words);
     let Some(DeadlineArgument { position, unit_ms, is_for_fields }) = spec.deadline_argument(words)
@@ -48,7 +53,7 @@ pub(crate) fn suspend(words: &mut CommandArgs<'_>, is_import: bool) -> Result<()
     };
     let number = words.get(position).and_then(|it| str::from_utf8(it).ok()?.parse::<i64>().ok());
     let millis = number.and_then(|it| it.checked_mul(unit_ms)).ok_or("its time is not a number")?;
-    let millis = suspended(millis, is_for_fields, is_import)?;
+    let millis = suspended(millis, is_for_fields, has_later_writes)?;
     words[position] = (millis / unit_ms).to_string().into_bytes().into();
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! Loads RDB files in two passes: the first checks everything and changes nothing, the second writes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufReader, Seek};
 
 use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable};
 use annulet_net::clock;
+use annulet_ring::Slot;
 
 use super::args::LoadArgs;
 use super::compression::{CompressionEstimate, CompressionPacer};
@@ -20,7 +21,7 @@ use crate::error::{CliError, CliResult};
 use crate::output::{ProgressReporter, count, size};
 
 /// Progress is shown after this many bytes of a file.
-const PROGRESS_BYTES: u64 = 256 * 1024;
+pub(crate) const PROGRESS_BYTES: u64 = 256 * 1024;
 /// The most aux fields of a file that are kept.
 const AUX_FIELDS_MAX: usize = 64;
 
@@ -32,8 +33,8 @@ pub(crate) struct RdbFile {
     /// Its path or its server, for people.
     pub(crate) name: String,
     pub(crate) file: File,
-    /// Whether it is the snapshot of an import, which the writes of the source follow.
-    pub(crate) is_import: bool,
+    /// Whether commands are replayed after it: those of an import, or of an append-only file.
+    pub(crate) has_later_writes: bool,
 }
 
 /// What the first pass has found in the files.
@@ -47,7 +48,9 @@ pub(crate) struct CheckReport {
     pub(crate) skipped_keys: SkippedKeys,
     pub(crate) libraries: SourceLibraries,
     /// The databases that have keys in the files, chosen or not, by their numbers there.
-    databases_with_keys: BTreeSet<u64>,
+    pub(crate) databases_with_keys: BTreeSet<u64>,
+    /// The target databases and the slots in which each source has keys, by its name.
+    pub(crate) used_slots: BTreeMap<String, HashSet<(u8, Slot)>>,
     /// A lower bound of the memory that the loaded keys take, in bytes.
     memory_bytes_min: u64,
     /// What compression may save, by target database and by whether the keys have a deadline.
@@ -64,6 +67,17 @@ impl CheckReport {
         }
         self.check_capacity(target, args).await?;
         self.libraries.write(target, args.flush).await
+    }
+
+    /// Fails if annulet cannot hold everything, unless `--skip-unsupported` is given.
+    pub(crate) fn check_supported(&self, args: &LoadArgs) -> CliResult {
+        if self.unsupported == 0 || args.skip_unsupported {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "annulet cannot hold the {} listed above, and has changed nothing; add --skip-unsupported to load the rest",
+            count(self.unsupported, "item")
+        )))
     }
 
     /// Fails if only databases that are not chosen have keys, which suggests a mistake in `--db`. `verb` names the command.
@@ -139,7 +153,13 @@ impl<'a> Pass<'a> {
                 format!("{} {}: {} of {}", self.verb, self.source.name, size(done), size(total));
             self.progress.show(done, total, &text);
         }
-        self.reader.next_record().map_err(|error| self.source.failed(error))
+        let record = self.reader.next_record().map_err(|error| self.source.failed(error))?;
+        if record.is_none() && self.reader.position() < total && !self.source.has_later_writes {
+            return Err(self.source.failed(
+                "more data follows its end; if it is an append-only file, give it a name that ends with .aof",
+            ));
+        }
+        Ok(record)
     }
 }
 
@@ -169,6 +189,13 @@ impl RdbFile {
         Ok(aux_fields)
     }
 
+    /// Returns the length of the RDB data in bytes. In an append-only file, commands follow it.
+    pub(crate) fn length(&self, stop: &StopRequest) -> CliResult<u64> {
+        let mut pass = self.pass("reading")?;
+        while pass.next(stop)?.is_some() {}
+        Ok(pass.reader.position())
+    }
+
     /// Reads the whole file, and lists on stderr what annulet cannot hold. Returns a digest of the names of its keys, 0 for none.
     fn check(
         &self,
@@ -179,6 +206,7 @@ impl RdbFile {
     ) -> CliResult<u64> {
         let mut pass = self.pass("checking")?;
         let mut digest = 0_u64;
+        let mut used_slots = HashSet::new();
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
         let now = clock::unix_millis();
         while let Some(record) = pass.next(stop)? {
@@ -209,13 +237,14 @@ impl RdbFile {
                             .add(&key);
                     }
                     let has_ids = has_idempotent_ids(&key.payload);
-                    let reason = match plan(&mut key, databases, self.is_import) {
+                    let reason = match plan(&mut key, databases, self.has_later_writes) {
                         Ok(None) => {
                             // A source that has written an empty key also counts it.
                             report.has_skipped_keys = true;
                             continue;
                         }
                         Ok(Some((db, _))) => {
+                            used_slots.insert((db, Slot::of_key(&key.key)));
                             if is_live {
                                 report.memory_bytes_min += bytes;
                                 digest = digest.wrapping_add(hasher.hash_one((db, &key.key)));
@@ -239,6 +268,7 @@ impl RdbFile {
             report.unsupported += 1;
             report_unsupported(&pass.progress, &self.name, &description);
         }
+        report.used_slots.insert(self.name.clone(), used_slots);
         Ok(digest)
     }
 
@@ -257,7 +287,8 @@ impl RdbFile {
             let RdbRecord::Key(mut key) = record else { continue };
             // A string that the file has compressed takes more memory than its command.
             let string_bytes = key.string_length();
-            let Ok(Some((db, plan))) = plan(&mut key, &target.databases, self.is_import) else {
+            let Ok(Some((db, plan))) = plan(&mut key, &target.databases, self.has_later_writes)
+            else {
                 continue;
             };
             if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
@@ -267,7 +298,7 @@ impl RdbFile {
             loaded.counts[usize::from(db)] += 1;
             for (index, mut words) in plan.commands(&key.key, key.expires_at).enumerate() {
                 loaded.has_values_in_parts |= index > 0;
-                deadlines::suspend(&mut words, self.is_import)
+                deadlines::suspend(&mut words, self.has_later_writes)
                     .map_err(|reason| self.failed(reason))?;
                 let bytes = words.iter().map(|word| word.len() as u64).sum::<u64>();
                 target.push(db, words).await?;
@@ -284,7 +315,7 @@ impl RdbFile {
 fn plan(
     key: &mut RdbKey,
     databases: &DatabaseMap,
-    is_import: bool,
+    has_later_writes: bool,
 ) -> Result<Option<(u8, RestorePlan)>, String> {
     let db = databases.target(key.db).ok_or(NO_SUCH_DATABASE)?;
     let invalid = |error| {
@@ -296,9 +327,11 @@ fn plan(
     if plan.check_is_empty().map_err(invalid)? {
         return Ok(None);
     }
-    key.expires_at.map(|deadline| deadlines::suspended(deadline, false, is_import)).transpose()?;
+    key.expires_at
+        .map(|deadline| deadlines::suspended(deadline, false, has_later_writes))
+        .transpose()?;
     for deadline in plan.field_deadlines() {
-        deadlines::suspended(deadline.cast_signed(), true, is_import)?;
+        deadlines::suspended(deadline.cast_signed(), true, has_later_writes)?;
     }
     Ok(Some((db, plan)))
 }
@@ -308,9 +341,9 @@ pub(crate) fn report_unsupported(progress: &ProgressReporter, source: &str, desc
     progress.print(&format!("unsupported in {source}: {description}"));
 }
 
-/// Checks the files. Fails if two have the same keys, or if annulet cannot hold all and `--skip-unsupported` is not given.
-pub(crate) fn check_all(
-    files: &[RdbFile],
+/// Checks the files. Fails if two have the same keys.
+pub(crate) fn check_all<'a>(
+    files: impl IntoIterator<Item = &'a RdbFile>,
     databases: &DatabaseMap,
     args: &LoadArgs,
     stop: &StopRequest,
@@ -325,12 +358,6 @@ pub(crate) fn check_all(
                 file.name
             )));
         }
-    }
-    if all.unsupported > 0 && !args.skip_unsupported {
-        return Err(CliError::Failed(format!(
-            "annulet cannot hold the {} listed above, and has changed nothing; add --skip-unsupported to load the rest",
-            count(all.unsupported, "item")
-        )));
     }
     Ok(all)
 }

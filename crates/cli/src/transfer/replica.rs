@@ -3,7 +3,7 @@
 //! It runs as a task of its own and never waits for annulet, since a source closes a replica that falls behind.
 
 use std::fs::File;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, Write};
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection};
@@ -16,7 +16,7 @@ use super::source::{SOURCE_TIMEOUT, Source};
 use super::spool::Spool;
 
 const READ_BYTES: usize = 256 * 1024;
-/// The longest line of a reply, or with the length of an argument, in bytes.
+/// The longest line of a reply, in bytes.
 const LINE_BYTES_MAX: u64 = 1024;
 const ACK_INTERVAL: Duration = Duration::from_millis(250);
 /// For how long a broken link is opened again, in milliseconds.
@@ -24,6 +24,9 @@ const RECONNECT_MS_MAX: u64 = 60_000;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// The length of the mark that ends a snapshot of unknown length, in bytes.
 const END_MARK_BYTES: usize = 40;
+
+/// The usual reason why a source closes a link.
+const OUTPUT_LIMIT_ADVICE: &str = "A source drops a replica whose unsent writes exceed its client-output-buffer-limit for replicas, and logs that. If so, raise that limit, or use a faster link";
 
 type Link = BufReader<Stream>;
 
@@ -44,6 +47,19 @@ pub(crate) struct ReplicaState {
     pub(crate) outage: Option<String>,
     /// Why the task has ended.
     pub(crate) failure: Option<String>,
+    /// Whether the source waits for its replicas in order to exit. The owner sets it.
+    pub(crate) is_source_shutting_down: bool,
+}
+
+impl ReplicaState {
+    /// Returns the request that acknowledges the applied commands.
+    ///
+    /// Its offset is wrong by one byte, so that it never equals the source's. FAILOVER hands over to the first replica whose offset
+    /// does, and would leave the source without a primary. SHUTDOWN waits for the same condition, and gets the exact offset.
+    fn acknowledgement(&self) -> String {
+        let offset = self.applied_offset.abs_diff(u64::from(!self.is_source_shutting_down));
+        format!("REPLCONF ACK {offset}\r\n")
+    }
 }
 
 /// The reason why a link has ended.
@@ -77,7 +93,8 @@ fn disk_failure(error: io::Error) -> LinkError {
 pub(crate) async fn run(source: Source, spool: Spool, state: watch::Sender<ReplicaState>) {
     let reason = match full_sync(&source, &state).await {
         Ok(link) => follow(link, &source, &spool, &state).await,
-        Err(LinkError::Broken(reason) | LinkError::Fatal(reason)) => reason,
+        Err(LinkError::Broken(reason)) => format!("{reason}. {OUTPUT_LIMIT_ADVICE}"),
+        Err(LinkError::Fatal(reason)) => reason,
     };
     state.send_modify(|state| state.failure = Some(reason));
 }
@@ -89,7 +106,8 @@ async fn psync(source: &Source, position: &str) -> Result<(Link, String), LinkEr
     let options = ["REPLCONF capa eof capa psync2", "REPLCONF version 9.0.0"];
     let options = options.map(|line| Vec::from_iter(line.split(' ')));
     Connection::over(&mut stream).pipeline(&options).await?;
-    let psync = format!("PSYNC {position}\r\n");
+    // Until the first acknowledgement, a replica has the offset 0, as does a source that never had a replica.
+    let psync = format!("PSYNC {position}\r\n{}", ReplicaState::default().acknowledgement());
     stream.write_all(psync.as_bytes()).await?;
     let mut link = BufReader::with_capacity(READ_BYTES, stream);
     let reply = read_line(&mut link).await?;
@@ -206,8 +224,9 @@ async fn partial_sync(
         Some(id) => state.send_modify(|state| state.replication_id = id.to_owned()),
         None if reply.starts_with('-') => return Err(LinkError::Broken(reply)),
         None => {
-            let reason = "the link broke, and the source no longer has the writes since then; raise its repl-backlog-size";
-            return Err(LinkError::Fatal(reason.to_owned()));
+            return Err(LinkError::Fatal(format!(
+                "the link broke, and the source no longer has the writes since then; raise its repl-backlog-size. {OUTPUT_LIMIT_ADVICE}"
+            )));
         }
     }
     Ok(link)
@@ -235,36 +254,9 @@ async fn receive(
                 if Duration::from_millis(clock::boot_millis() - heard_at) > SOURCE_TIMEOUT {
                     return Err(LinkError::Broken("the source is silent".to_owned()));
                 }
-                let ack = format!("REPLCONF ACK {}\r\n", state.borrow().applied_offset);
+                let ack = state.borrow().acknowledgement();
                 in_time(link.write_all(ack.as_bytes())).await?;
             }
         }
     }
-}
-
-/// Reads one command of a replication stream. It is empty for an empty line.
-///
-/// # Errors
-/// When the input is not a whole command.
-pub(crate) fn read_command(input: &mut impl BufRead) -> io::Result<Vec<Vec<u8>>> {
-    fn number(input: &mut impl BufRead, marker: char) -> io::Result<u64> {
-        let mut line = String::new();
-        input.take(LINE_BYTES_MAX).read_line(&mut line)?;
-        let number = line.strip_suffix("\r\n").and_then(|it| it.strip_prefix(marker)?.parse().ok());
-        let empty = (marker == '*' && line == "\n").then_some(0);
-        number.or(empty).ok_or_else(|| io::ErrorKind::InvalidData.into())
-    }
-    let mut words = Vec::new();
-    for _ in 0..number(input, '*')? {
-        let length = number(input, '$')?;
-        let mut word = Vec::new();
-        let mut end = [0; 2];
-        input.take(length).read_to_end(&mut word)?;
-        input.read_exact(&mut end)?;
-        if end != *b"\r\n" {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        words.push(word);
-    }
-    Ok(words)
 }

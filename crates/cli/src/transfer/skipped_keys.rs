@@ -1,6 +1,8 @@
-//! The keys that an import has left out although annulet has their type. A later write would create them with a part of their value.
+//! The keys that an import or a restore has left out although annulet has their type. A later write would create them with a part of their value.
 
 use std::collections::HashMap;
+
+use crate::error::{CliError, CliResult};
 
 /// The most memory for the names, in bytes.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -8,7 +10,7 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 const NAME_BYTES: usize = 96;
 
 /// A bounded set of keys.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct SkippedKeys {
     /// For each name, one bit per database.
     databases: HashMap<Vec<u8>, u16>,
@@ -25,8 +27,14 @@ impl SkippedKeys {
     }
 
     /// Returns whether all inserted keys have fitted.
-    pub(crate) fn is_complete(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.bytes <= BYTES_MAX
+    }
+
+    /// Fails if some inserted keys have not fitted.
+    pub(crate) fn check_complete(&self) -> CliResult {
+        let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
+        if self.is_complete() { Ok(()) } else { Err(CliError::Failed(text.to_owned())) }
     }
 
     /// Returns whether any database has a skipped key of this name.

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
+use annulet_commands::printable;
 use annulet_net::Stream;
 use annulet_net::tls::{TlsContext, TlsOptions};
 use annulet_net::url::RedisUrl;
@@ -12,9 +13,13 @@ use annulet_net::url::RedisUrl;
 use super::target::CONNECT_TIMEOUT;
 use super::{info_field, info_fields};
 use crate::error::{CliError, CliResult};
+use crate::output::size;
 
 /// How long a source may be silent. It pings its replicas every ten seconds.
 pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The memory that the connections of an import take at a source, in bytes.
+const CONNECTIONS_BYTES: u64 = 256 * 1024;
 
 /// One server.
 #[derive(Clone, Debug)]
@@ -37,6 +42,56 @@ pub(crate) struct SourceState {
     pub(crate) offset: u64,
     /// The number of keys by database, for the databases that have keys.
     pub(crate) counts: BTreeMap<u64, u64>,
+    pub(crate) memory: SourceMemory,
+    /// The size of the replication backlog that the first replica makes it allocate, in bytes; 0 if it has its backlog.
+    missing_backlog_bytes: u64,
+    /// Whether it has paused its clients, and waits for its replicas before it exits.
+    pub(crate) is_shutting_down: bool,
+}
+
+/// The memory of a source, in bytes.
+pub(crate) struct SourceMemory {
+    /// What counts towards `maxmemory`.
+    pub(crate) used_bytes: u64,
+    /// Its `maxmemory`; 0 for no limit.
+    limit_bytes: u64,
+}
+
+impl SourceMemory {
+    /// Reads a reply to INFO.
+    pub(crate) fn of(info: &Value) -> Self {
+        let uncounted_bytes = info_number(info, "mem_not_counted_for_evict");
+        Self {
+            used_bytes: info_number(info, "used_memory").saturating_sub(uncounted_bytes),
+            limit_bytes: info_number(info, "maxmemory"),
+        }
+    }
+
+    /// Returns how much more the source can use before it evicts keys or refuses writes.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        match self.limit_bytes {
+            0 => u64::MAX,
+            limit_bytes => limit_bytes.saturating_sub(self.used_bytes),
+        }
+    }
+}
+
+/// Returns a number of INFO, or 0 if the server does not report it.
+fn info_number(info: &Value, name: &str) -> u64 {
+    info_field(info, name).and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the rest of a sentence about a server, with advice, if its reply to INFO is that of a Sentinel.
+pub(crate) fn sentinel_advice(info: &Value) -> Option<String> {
+    // Valkey has renamed the field.
+    ["redis_mode", "server_mode"].iter().find(|it| info_field(info, it) == Some("sentinel"))?;
+    let primaries = info_fields(info).filter_map(|(_, line)| {
+        let part = |prefix| line.split(',').find_map(|part| part.strip_prefix(prefix));
+        let [name, address] =
+            [part("name=")?, part("address=")?].map(|it| printable(it.as_bytes()));
+        Some(format!("; {name} is at {address}"))
+    });
+    Some(format!("is a Sentinel; give the address of the primary{}", String::from_iter(primaries)))
 }
 
 impl Source {
@@ -87,6 +142,9 @@ impl Source {
     pub(crate) async fn primaries(self) -> CliResult<Vec<Self>> {
         let mut connection = Connection::over(self.connect().await.map_err(|it| self.failed(&it))?);
         let info = connection.call(&["INFO"]).await.map_err(|error| self.failed(&error))?;
+        if let Some(advice) = sentinel_advice(&info) {
+            return Err(CliError::Failed(format!("the source {} {advice}", self.address)));
+        }
         if info_field(&info, "cluster_enabled") != Some("1") {
             return Ok(vec![self]);
         }
@@ -129,9 +187,32 @@ impl Source {
         )))
     }
 
+    /// Fails if an import would bring the source to its `maxmemory`. This cannot be left to a later check, because a new
+    /// backlog stays and grows for `repl-backlog-ttl` after the import has gone.
+    pub(crate) fn check_room(&self, state: &SourceState) -> CliResult {
+        let backlog_bytes = state.missing_backlog_bytes;
+        // Redis also counts the headers of the backlog's blocks.
+        let needed_bytes = (backlog_bytes + CONNECTIONS_BYTES).saturating_add(backlog_bytes / 64);
+        let room_bytes = state.memory.room_bytes();
+        if needed_bytes <= room_bytes {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "the source {} needs {} for the import's connections and a replication backlog, and has {} left below its maxmemory. It would evict keys or refuse writes, so nothing was changed; \
+             raise its maxmemory or lower its repl-backlog-size, or add --allow-source-evictions if it is a cache",
+            self.address,
+            size(needed_bytes),
+            size(room_bytes)
+        )))
+    }
+
     pub(crate) fn failed(&self, error: &CallError) -> CliError {
         let role = self.role;
         let advice = match error {
+            // A Sentinel rarely has the password of its primary.
+            CallError::Server(_) if self.address.ends_with(":26379") => {
+                "; 26379 is the port of a Sentinel, so give the address of the primary"
+            }
             CallError::Server(error) if error.code == "NOAUTH" => {
                 &format!("; set ANNULET_{}_PASSWORD", role.to_ascii_uppercase())
             }
@@ -165,8 +246,17 @@ impl SourceState {
             info_field(&info, name).ok_or_else(|| io::Error::other(format!("INFO has no {name}")))
         };
         let offset = field("master_repl_offset")?.parse().map_err(io::Error::other)?;
-        let is_primary = field("role")? == "master";
-        Ok(Self { is_primary, replication_id: field("master_replid")?.to_owned(), offset, counts })
+        let has_backlog = info_number(&info, "repl_backlog_active") == 1;
+        let backlog_bytes = info_number(&info, "repl_backlog_size").min(u64::MAX / 2);
+        Ok(Self {
+            is_primary: field("role")? == "master",
+            replication_id: field("master_replid")?.to_owned(),
+            offset,
+            counts,
+            memory: SourceMemory::of(&info),
+            missing_backlog_bytes: if has_backlog { 0 } else { backlog_bytes },
+            is_shutting_down: field("shutdown_in_milliseconds").is_ok(),
+        })
     }
 }
 

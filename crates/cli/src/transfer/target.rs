@@ -56,7 +56,8 @@ impl Target {
         let opened = open(&address, args).await;
         let (connection, info) = opened.map_err(|reason| match RESP_REFUSAL.contains(&reason) {
             true => failed("it requires TLS; add --tls-ca-cert-file"),
-            false => failed(&format!("{reason}; the port is set by --node")),
+            false if reason.contains("password") => failed(&reason),
+            false => failed(&format!("{reason}; the port is set by --node or --config")),
         })?;
         if info_field(&info, "annulet_incarnation").is_none()
             || info_field(&info, "redis_mode") != Some("standalone")

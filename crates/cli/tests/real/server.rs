@@ -2,14 +2,16 @@
 //!
 //! `scripts/checks/package machines` has the faults that need network namespaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use tempfile::TempDir;
 
 use crate::support::cluster::text;
@@ -95,6 +97,8 @@ impl Machines {
 
     fn start(&mut self, machine: u8) {
         let mut command = self.on(machine, &["server"]);
+        // etcd would obey these variables.
+        command.env("ETCD_NAME", "other").env("ETCD_CONFIG_FILE", "/nowhere");
         let server = Process::spawn(self.directory.path(), &host(machine), &mut command);
         self.servers.insert(machine, server);
     }
@@ -104,6 +108,32 @@ impl Machines {
         let children = self.children(machine);
         self.servers.remove(&machine);
         wait::until("no child is left", PATIENCE, || children.values().all(has_ended));
+    }
+
+    /// Stops `annulet server` as a service manager does.
+    fn stop(&mut self, machine: u8) {
+        let mut server = self.servers.remove(&machine).expect("it runs");
+        server.signal(Signal::TERM);
+        assert!(server.wait_for_exit(PATIENCE).success());
+    }
+
+    /// Replaces etcd by a script that only reports a version.
+    fn fake_etcd_version(&self, version: &str) {
+        fs::remove_file(self.path("etcd")).expect("a link");
+        // A shell writes the script, because a child of another test could inherit a file that this process has open for writing.
+        let script = format!("#!/bin/sh\necho etcd Version: {version}");
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", "echo \"$0\" >etcd && chmod +x etcd", &script])
+            .current_dir(self.path(""));
+        assert!(output(&mut shell).status.success());
+    }
+
+    /// Returns the names in a machine's directory of backups.
+    fn backups(&self, machine: u8) -> Vec<String> {
+        let files =
+            fs::read_dir(self.path(&format!("data-{machine}/backups"))).into_iter().flatten();
+        files.flatten().map(|it| it.file_name().to_string_lossy().into_owned()).collect()
     }
 
     fn wipe(&mut self, machine: u8) {
@@ -216,6 +246,9 @@ fn a_machine_that_cannot_start_names_the_remedy() {
     let mut cluster = Machines::init(&[2, 3, 4], &[]);
     assert_fails(&mut cluster.on(5, &["server"]), "annulet renew --add 127.0.0.5");
     assert_fails(cluster.on(2, &["server"]).env("PATH", "/nowhere"), "apt-get install etcd-server");
+    let old = Machines::init(&[2, 3, 4], &[]);
+    old.fake_etcd_version("3.3.25");
+    assert_fails(&mut old.on(2, &["server"]), "version 3.3.25, which is too old; install etcd 3.4");
     let other_program = TcpListener::bind((host(2), cluster.port() + 379)).unwrap();
     assert_fails(&mut cluster.on(2, &["server"]), "stop the process that uses the port");
     drop(other_program);
@@ -303,6 +336,93 @@ fn a_machine_with_another_address_takes_the_place_of_a_lost_one() {
 }
 
 #[test]
+fn no_slot_waits_for_a_machine_that_was_stopped_and_replaced() {
+    let mut cluster = Machines::init(&[2, 3, 4], &["--no-tls"]);
+    cluster.edit("\nreplicas", "\nreplica_rebuild_delay = 3600000\nreplicas");
+    (2..=4).for_each(|machine| cluster.start(machine));
+    cluster.wait_until_whole();
+    assert_eq!(cluster.increment(2), [1; KEYS]);
+    cluster.stop(2);
+    cluster.succeed(&["renew", "--replace", "127.0.0.2=127.0.0.5"]);
+    cluster.start(5);
+    cluster.wait_until_whole();
+    assert_eq!(cluster.increment(5), [2; KEYS]);
+}
+
+#[test]
+fn another_machine_continues_the_backups_and_an_unfinished_one_never_counts() {
+    let mut cluster = Machines::init(&[2, 3, 4], &[]);
+    cluster.edit("# backup_interval = \"6h\"", "backup_interval = \"2s\"\nbackup_keep = 2");
+    (2..=4).for_each(|machine| cluster.start(machine));
+    cluster.wait_until_whole();
+    let is_unfinished = |name: &String| name.starts_with(".unfinished");
+    let mut seen = BTreeSet::new();
+    let mut writer = 0;
+    wait::until("a fourth backup is being written", PATIENCE, || {
+        (2..=4).any(|machine| {
+            let (unfinished, whole): (Vec<_>, Vec<_>) =
+                cluster.backups(machine).into_iter().partition(is_unfinished);
+            // The oldest one is deleted only after the new one has its name.
+            assert!(whole.len() <= 3, "{whole:?}");
+            seen.extend(whole);
+            writer = machine;
+            seen.len() > 3 && !unfinished.is_empty()
+        })
+    });
+    cluster.kill(writer);
+    let others = Vec::from_iter(cluster.servers.keys().copied());
+    let node = format!("{}:{}", host(others[0]), cluster.port());
+    wait::until("the backup of another machine is restored", PATIENCE, || {
+        let status = text(&output(&mut cluster.command(&["status"])));
+        let location = status.split("the last backup is ").find_map(|it| it.split_once(".rdb"));
+        let Some((owner, path)) = location.and_then(|it| it.0.split_once(':')) else {
+            return false;
+        };
+        let restore = ["restore", "--flush", "--node", &node, &format!("{path}.rdb")];
+        owner != host(writer) && output(&mut cluster.command(&restore)).status.success()
+    });
+
+    for machine in others {
+        let directory = cluster.path(&format!("data-{machine}/backups"));
+        wait::until("a file takes the place of the directory", PATIENCE, || {
+            let _ = fs::remove_dir_all(&directory);
+            fs::write(&directory, "").is_ok()
+        });
+    }
+    cluster.wait_for_status(&["no running machine has a backup", "has failed: cannot use"]);
+    cluster.start(writer);
+    wait::until("the unfinished file is removed", PATIENCE, || {
+        !cluster.backups(writer).iter().any(is_unfinished)
+    });
+}
+
+#[test]
+fn a_password_file_may_come_from_any_editor_and_a_renewal_changes_the_serial_number() {
+    let mut cluster = Machines::init(&[2], &[]);
+    let utf16 = |text: &str| {
+        Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes))
+    };
+    for name in ["annulet.toml", "secret", "password", "ca.crt", "node.key"] {
+        let path = cluster.path(&format!("annulet-cluster/{name}"));
+        fs::write(&path, utf16(&fs::read_to_string(&path).unwrap().replace('\n', "\r\n"))).unwrap();
+    }
+    let certificate = || {
+        let der = CertificateDer::from_pem_file(cluster.path("annulet-cluster/node.crt")).unwrap();
+        // The object identifier of the curve P-256.
+        assert!(der.windows(8).any(|it| it == [0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7]));
+        // After the headers and the version.
+        der[13..32].to_vec()
+    };
+    let serial_number = certificate();
+    cluster.succeed(&["renew"]);
+    assert_ne!(certificate(), serial_number);
+    cluster.start(2);
+    cluster.succeed(&["status", "--wait", "--members", "1"]);
+    fs::write(cluster.path("annulet-cluster/password"), "one\ntwo\n").unwrap();
+    assert_fails(&mut cluster.command(&["backup", "empty.rdb"]), "it has several lines");
+}
+
+#[test]
 fn two_wiped_machines_wait_for_the_third_and_recover_continues_with_its_keys() {
     let mut cluster = Machines::three();
     assert_fails(&mut cluster.on(4, &["recover", "--yes"]), "the cluster has its majority");
@@ -318,6 +438,10 @@ fn two_wiped_machines_wait_for_the_third_and_recover_continues_with_its_keys() {
 
     cluster.start(4);
     cluster.wait_for_status(&["run \"annulet recover\" on 127.0.0.4"]);
+    // Without a NameNode, the node goes on loading. Only its cluster port says so.
+    let connects = |port| TcpStream::connect((host(4), port)).is_ok();
+    wait::until("the cluster port opens", PATIENCE, || connects(cluster.port() + 100));
+    assert!(!connects(cluster.port()));
     assert_fails(&mut cluster.on(2, &["recover", "--yes"]), "run this command there");
     assert_fails(&mut cluster.on(4, &["recover"]), "nothing was changed");
     let recovery = output(&mut cluster.on(4, &["recover", "--yes"]));
@@ -370,7 +494,7 @@ fn members_that_fail_after_they_were_added_cost_no_quorum_and_join_later() {
     // The etcd of these two cannot start.
     for machine in [3, 4] {
         let mut command = cluster.on(machine, &["server"]);
-        command.env("ETCD_ELECTION_TIMEOUT", "1");
+        command.env("ANNULET_ETCD__ELECTION_TIMEOUT", "1");
         cluster
             .servers
             .insert(machine, Process::spawn(cluster.directory.path(), "broken", &mut command));
@@ -378,7 +502,7 @@ fn members_that_fail_after_they_were_added_cost_no_quorum_and_join_later() {
     wait::until("one is added", PATIENCE, || {
         cluster.servers.values().any(|server| server.log().contains("etcd has failed"))
     });
-    cluster.wait_for_status(&["\nsettled\n", "3 members", "no stand-by"]);
+    cluster.wait_for_status(&["\nsettled\n", "3 members", "no stand-by", ": etcd has failed: "]);
     let wait = ["status", "--wait", "--members", "3", "--timeout", "1"];
     wait::until("it names the missing NameNodes", PATIENCE, || {
         let result = output(&mut cluster.command(&wait));

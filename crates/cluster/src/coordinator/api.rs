@@ -1,6 +1,7 @@
 //! The types that the NameNode exchanges with the coordinator: options, events, effects, stored state and answers.
 
 mod admin_error;
+mod backups;
 mod durable_state;
 mod event;
 mod fault_tolerance;
@@ -9,6 +10,7 @@ mod rebalance;
 mod status;
 
 pub use self::admin_error::*;
+pub use self::backups::*;
 pub use self::durable_state::*;
 pub use self::event::*;
 pub use self::fault_tolerance::*;

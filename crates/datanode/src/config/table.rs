@@ -213,6 +213,8 @@ annulet_net::settings! {
         shares_process: bool;
         /// CONFIG SET `maxmemory-policy` applies to the databases of both modes, because the node was started with one policy for them.
         has_single_policy: bool;
+        /// The client port stays closed while the node loads its data, so that a client with several addresses tries another one.
+        opens_when_loaded: bool;
     }
 }
 

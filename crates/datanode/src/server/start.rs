@@ -227,7 +227,7 @@ impl DataNode {
             Ok(Some(Ok(()))) => Ok(()),
             Ok(Some(Err(OpenError::Refused(reason)))) => {
                 let reason = match &self.node.settings.initial.data_dir {
-                    Some(path) => format!("{reason} (its --data-dir is {})", path.display()),
+                    Some(path) => format!("{reason} (its data directory is {})", path.display()),
                     None => reason,
                 };
                 Err(StartError::Refused {
@@ -406,8 +406,11 @@ async fn open(
     mut control_link: watch::Receiver<ControlLinkState>,
     opened: watch::Sender<Option<Result<(), OpenError>>>,
 ) {
+    let opens_early = |port: &mut ClientPort| {
+        port.mode == Mode::Cluster || !node.settings.initial.opens_when_loaded
+    };
     if node.lifecycle.is_loading()
-        && let Err(error) = accept_clients(&node, std::mem::take(&mut clients))
+        && let Err(error) = accept_clients(&node, clients.extract_if(.., opens_early).collect())
     {
         opened.send_replace(Some(Err(OpenError::Listen(Arc::new(error)))));
         return;

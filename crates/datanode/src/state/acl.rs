@@ -9,6 +9,7 @@ use annulet_cluster::settings::{
     ACL, ACL_RECOVERED, ACL_WATCHERS, DEFAULT, Settings, watcher_line,
 };
 use annulet_commands::{AclLog, CommandTable, Denial, DenialContext, Session, Users};
+use annulet_net::text_file::{self, TextKind};
 use annulet_net::{clock, fs};
 use annulet_resp::OwnedArgs;
 use arc_swap::ArcSwap;
@@ -162,11 +163,10 @@ pub(crate) fn to_settings(users: &Users) -> BTreeMap<String, String> {
 
 /// Returns the users of an ACL file. Blocks.
 pub(crate) fn read_file(path: &Path) -> Result<Users, ConfigError> {
-    let text = std::fs::read(path).map_err(|error| ConfigError::UnreadableAclFile {
-        path: path.to_owned(),
-        reason: error.to_string(),
+    let text = text_file::read(path, TextKind::Settings).map_err(|error| {
+        ConfigError::UnreadableAclFile { path: path.to_owned(), reason: error.to_string() }
     })?;
-    Users::parse_file(&CommandTable, &text)
+    Users::parse_file(&CommandTable, text.as_bytes())
         .map_err(|line| ConfigError::InvalidAclFile { path: path.to_owned(), line })
 }
 

@@ -132,7 +132,7 @@ impl EtcdElection {
     pub(crate) fn new(config: &Config, etcd: Arc<dyn Etcd>) -> Self {
         Self {
             etcd,
-            keys: EtcdKeys::new(&config.etcd_prefix),
+            keys: EtcdKeys::of(config),
             members: leader::split(config.etcd.as_deref().unwrap_or_default()).count(),
             ttl_s: config.etcd_lease_s,
             compacts: config.etcd_compact,

@@ -42,6 +42,8 @@ pub struct Gateway {
     /// The body of the request for a token, if there is a user.
     credentials: Option<Value>,
     token: Mutex<Option<String>>,
+    /// Whether etcd is that of `annulet server`, whose settings and flags no operator chooses.
+    is_supervised: bool,
 }
 
 impl fmt::Debug for Gateway {
@@ -98,10 +100,9 @@ impl Gateway {
         let credentials = match (&config.etcd_user, &config.etcd_password_file) {
             (None, None) => None,
             (Some(name), Some(path)) => {
-                let password = std::fs::read(path)
+                let password = annulet_net::text_file::read_password(path)
                     .map_err(|error| ConfigError::UnreadableEtcdPassword(path.clone(), error))?;
-                let password = String::from_utf8_lossy(&password);
-                Some(json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) }))
+                Some(json!({ "name": name, "password": password }))
             }
             _ => return Err(ConfigError::IncompleteEtcdUser),
         };
@@ -116,6 +117,7 @@ impl Gateway {
             current: AtomicUsize::new(0),
             credentials,
             token: Mutex::new(None),
+            is_supervised: config.is_supervised,
         })
     }
 
@@ -129,6 +131,19 @@ impl Gateway {
         let member =
             |it: &Value| EtcdMember { id: text(&it["ID"]), peer_url: text(&it["peerURLs"][0]) };
         Ok(elements(&response["members"]).map(member).collect())
+    }
+
+    /// Returns the version of etcd that all members have at least, such as `3.5.0`.
+    ///
+    /// # Errors
+    /// When the member in use does not answer.
+    pub fn cluster_version(&self) -> Result<String, RemoteError> {
+        let endpoint = &self.endpoints[self.current.load(Relaxed)];
+        let response = self.agent.get(format!("{endpoint}/version")).call();
+        let body = response.and_then(|mut it| it.body_mut().read_to_vec());
+        let body = body.map_err(|error| self.describe(endpoint, Failure::Transport(error)))?;
+        let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Ok(document["etcdcluster"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Adds a learner: a member that has no vote until it is promoted, so that the quorum does not depend on its start.
@@ -192,7 +207,7 @@ impl Gateway {
                 // If another thread has moved on already, its member stays in use.
                 let next = (index + 1) % self.endpoints.len();
                 let _ = self.current.compare_exchange(index, next, Relaxed, Relaxed);
-                Err(describe(endpoint, failure))
+                Err(self.describe(endpoint, failure))
             }
         }
     }
@@ -248,6 +263,53 @@ impl Gateway {
                 body: String::from_utf8_lossy(&body).into_owned(),
             },
         })
+    }
+
+    fn describe(&self, endpoint: &str, failure: Failure) -> RemoteError {
+        use RemoteError::{Misconfigured, Unavailable};
+        let is_tls =
+            |error: &std::io::Error| error.get_ref().is_some_and(|it| it.is::<rustls::Error>());
+        let advise = |advice| match self.is_supervised {
+            true => "\"annulet status\" and etcd's lines in this log show why",
+            false => advice,
+        };
+        match failure {
+            Failure::Transport(ureq::Error::Io(error)) if is_tls(&error) => Misconfigured(format!(
+                "TLS with etcd at {endpoint} fails: {error}; {}",
+                advise("check etcd_ca_cert_file, etcd_cert_file and etcd_key_file")
+            )),
+            Failure::Transport(error) => Unavailable(format!(
+                "cannot reach etcd at {endpoint}: {error}; {}",
+                advise("check that it runs, and set etcd_ca_cert_file if it uses TLS")
+            )),
+            Failure::Status {
+                code: INVALID_ARGUMENT | PERMISSION_DENIED | FAILED_PRECONDITION | UNAUTHENTICATED,
+                message,
+            } => Misconfigured(format!(
+                "etcd at {endpoint} refuses: {}; {}",
+                sanitize(&message),
+                advise(
+                    "check etcd_user, etcd_password_file, and that the user may read and write etcd_prefix"
+                )
+            )),
+            Failure::Status { code: RESOURCE_EXHAUSTED, message } => Unavailable(format!(
+                "etcd at {endpoint} refuses: {}; {}",
+                sanitize(&message),
+                advise("see \"etcdctl alarm list\"")
+            )),
+            Failure::Status { message, .. } => Unavailable(format!(
+                "etcd at {endpoint} cannot serve: {}; more than half of its members must run",
+                sanitize(&message)
+            )),
+            Failure::Foreign { status: status @ 500.., .. } => {
+                Unavailable(format!("etcd at {endpoint} answers with HTTP status {status}"))
+            }
+            Failure::Foreign { status, body } => Misconfigured(format!(
+                "{endpoint} answers with HTTP status {status}: {}; {}",
+                sanitize(body.trim()),
+                advise("name the client port of etcd 3.4 or later, with enable-grpc-gateway")
+            )),
+        }
     }
 
     /// Locks the token. It is valid even after a panic, since it is changed only by single assignments.
@@ -351,42 +413,6 @@ fn integer(field: &Value) -> i64 {
 
 fn elements(field: &Value) -> impl Iterator<Item = &Value> {
     field.as_array().into_iter().flatten()
-}
-
-fn describe(endpoint: &str, failure: Failure) -> RemoteError {
-    use RemoteError::{Misconfigured, Unavailable};
-    let is_tls =
-        |error: &std::io::Error| error.get_ref().is_some_and(|it| it.is::<rustls::Error>());
-    match failure {
-        Failure::Transport(ureq::Error::Io(error)) if is_tls(&error) => Misconfigured(format!(
-            "TLS with etcd at {endpoint} fails: {error}; check etcd_ca_cert_file, etcd_cert_file and etcd_key_file"
-        )),
-        Failure::Transport(error) => Unavailable(format!(
-            "cannot reach etcd at {endpoint}: {error}; check that it runs, and set etcd_ca_cert_file if it uses TLS"
-        )),
-        Failure::Status {
-            code: INVALID_ARGUMENT | PERMISSION_DENIED | FAILED_PRECONDITION | UNAUTHENTICATED,
-            message,
-        } => Misconfigured(format!(
-            "etcd at {endpoint} refuses: {}; check etcd_user, etcd_password_file, and that the user may read and write etcd_prefix",
-            sanitize(&message)
-        )),
-        Failure::Status { code: RESOURCE_EXHAUSTED, message } => Unavailable(format!(
-            "etcd at {endpoint} refuses: {}; see \"etcdctl alarm list\"",
-            sanitize(&message)
-        )),
-        Failure::Status { message, .. } => Unavailable(format!(
-            "etcd at {endpoint} cannot serve: {}; more than half of its members must run",
-            sanitize(&message)
-        )),
-        Failure::Foreign { status: status @ 500.., .. } => {
-            Unavailable(format!("etcd at {endpoint} answers with HTTP status {status}"))
-        }
-        Failure::Foreign { status, body } => Misconfigured(format!(
-            "{endpoint} answers with HTTP status {status}: {}; name the client port of etcd 3.4 or later, with enable-grpc-gateway",
-            sanitize(body.trim())
-        )),
-    }
 }
 
 /// Returns the TLS configuration, or `None` for clear text.

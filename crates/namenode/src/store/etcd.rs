@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::log::{LogAppend, LogStorage, StateId, parse_head};
 use super::{FORMAT, StoreError, StoreService};
-use crate::etcd::{Compare, Etcd, Operation, Response, Transaction};
+use crate::etcd::{Compare, Etcd, Operation, Response, SUPERVISED_DELETION_STEP, Transaction};
 use crate::publisher::json;
 use serde::de::IgnoredAny;
 
@@ -33,12 +33,19 @@ const LOG_BYTES_MAX: usize = 2 << 20;
 pub struct EtcdKeys {
     /// Ends with a slash.
     prefix: String,
+    /// Whether the etcd is that of `annulet server`, for which errors have other remedies.
+    is_supervised: bool,
 }
 
 impl EtcdKeys {
     /// Creates the names below `prefix`.
     pub fn new(prefix: &str) -> Self {
-        Self { prefix: format!("{}/", prefix.trim_end_matches('/')) }
+        Self { prefix: format!("{}/", prefix.trim_end_matches('/')), is_supervised: false }
+    }
+
+    /// Creates the names that the settings choose.
+    pub(crate) fn of(config: &crate::Config) -> Self {
+        Self { is_supervised: config.is_supervised, ..Self::new(&config.etcd_prefix) }
     }
 
     /// Returns the key that says which chunks of the log count.
@@ -65,7 +72,10 @@ impl EtcdKeys {
         StoreError::SharedCorrupt {
             location: format!("the keys below {} in etcd", self.prefix),
             reason: reason.to_string(),
-            remedy: "choose another etcd_prefix for all NameNodes".to_owned(),
+            remedy: match self.is_supervised {
+                true => SUPERVISED_DELETION_STEP.to_owned(),
+                false => "choose another etcd_prefix for all NameNodes".to_owned(),
+            },
         }
     }
 }
@@ -211,7 +221,10 @@ impl LogStorage for EtcdLog {
     }
 
     fn deletion_step(&self) -> String {
-        format!("run \"etcdctl del --prefix {}\"", self.keys.prefix)
+        match self.keys.is_supervised {
+            true => SUPERVISED_DELETION_STEP.to_owned(),
+            false => format!("run \"etcdctl del --prefix {}\"", self.keys.prefix),
+        }
     }
 
     /// Nothing here changes before the commit is confirmed, so a retry sends the same transactions. A transaction that is delayed

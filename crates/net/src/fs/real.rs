@@ -4,6 +4,21 @@ use std::fs::{DirBuilder, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The bytes of each file system that this process leaves to others.
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Leaves this many bytes of a file system to other processes, but at most an eighth. They do not count as available.
+pub fn reserve_space(bytes: u64) {
+    RESERVED_BYTES.store(bytes, Relaxed);
+}
+
+fn unreserved_bytes(figures: &rustix::fs::StatVfs) -> u64 {
+    let bytes = |blocks: u64| blocks.saturating_mul(figures.f_frsize);
+    let reserved_bytes = RESERVED_BYTES.load(Relaxed).min(bytes(figures.f_blocks) / 8);
+    bytes(figures.f_bavail).saturating_sub(reserved_bytes)
+}
 
 /// An open file.
 #[derive(Debug)]
@@ -54,7 +69,19 @@ impl File {
 
     /// Allocates disk space for `bytes` from `offset` on, if the file system can. The length of the file stays.
     pub fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        self.check_space(bytes)?;
         crate::os::allocate(&self.0, offset, bytes)
+    }
+
+    /// Fails as on a full disk if `bytes` more would take [reserved space](reserve_space).
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        if RESERVED_BYTES.load(Relaxed) == 0
+            || unreserved_bytes(&rustix::fs::fstatvfs(&self.0)?) >= bytes
+        {
+            return Ok(());
+        }
+        let reason = "No space left on device, apart from the reserve for the cluster's state";
+        Err(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
     /// Makes content and length durable. After an error, what was written since the last sync has to be written again: Linux
@@ -119,6 +146,5 @@ pub fn capacity_bytes(path: &Path) -> io::Result<u64> {
 
 /// Returns the bytes that are free for this user on the file system of a directory.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
-    let figures = rustix::fs::statvfs(path)?;
-    Ok(figures.f_bavail.saturating_mul(figures.f_frsize))
+    Ok(unreserved_bytes(&rustix::fs::statvfs(path)?))
 }

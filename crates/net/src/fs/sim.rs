@@ -100,6 +100,11 @@ impl File {
         })
     }
 
+    /// Succeeds, because a simulated disk has no reserved space.
+    pub fn check_space(&self, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Makes content and length durable. After an error, what was written since the last sync has to be written again.
     pub fn sync(&self) -> io::Result<()> {
         with_disk(self.host, |disk| {

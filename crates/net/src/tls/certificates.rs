@@ -15,6 +15,7 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig}
 
 use super::error::certificate_fault;
 use super::{ClientAuth, TlsConfigError, TlsOptions, TlsServerOptions};
+use crate::text_file::{self, TextKind};
 
 /// The latest time that X.509 can express, in Unix seconds.
 const NOT_AFTER_S_MAX: u64 = 253_402_300_799;
@@ -174,8 +175,8 @@ impl PemFiles {
 impl PemFile {
     /// Reads a file. An error calls it "the `what` file".
     pub fn read(what: &'static str, path: &Path) -> Result<Self, TlsConfigError> {
-        match std::fs::read(path) {
-            Ok(bytes) => Ok(Self { path: path.to_owned(), bytes }),
+        match text_file::read(path, TextKind::Pem) {
+            Ok(text) => Ok(Self { path: path.to_owned(), bytes: text.into_bytes() }),
             Err(error) => Err(TlsConfigError::Unreadable {
                 what,
                 path: path.to_owned(),

@@ -9,7 +9,7 @@ use super::link::{ExportError, ExportResult, Link};
 use crate::error::{CliError, CliResult};
 use crate::output::count;
 use crate::transfer::args::ExportArgs;
-use crate::transfer::source::Source;
+use crate::transfer::source::{Source, sentinel_advice};
 use crate::transfer::target::{self, Target};
 use crate::transfer::{info_field, info_fields};
 
@@ -177,6 +177,9 @@ impl<'a> Servers<'a> {
         let version = Vec::from_iter(field("redis_version").split('.').flat_map(str::parse::<u32>));
         if field(CLUSTER_ID) == self.cluster_id {
             return Err(ExportError::fatal(problem("belongs to the cluster that is exported")));
+        }
+        if let Some(advice) = sentinel_advice(&info) {
+            return Err(ExportError::fatal(problem(&advice)));
         }
         if version[..] < [7][..] {
             return Err(ExportError::fatal(problem("is too old; use Redis 7.0 or later")));

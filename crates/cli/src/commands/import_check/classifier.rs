@@ -6,13 +6,13 @@
 use std::collections::HashMap;
 
 use annulet_commands::{
-    Flags, Keys, NodeCommand, Run, Spec, Transaction, check_nested_flushall, find,
-    is_sort_pattern_local, printable, resolve,
+    Flags, NodeCommand, Run, Spec, Transaction, check_nested_flushall, find, printable, resolve,
 };
 use annulet_ring::Slot;
 
 use super::monitor::{ARG_BYTES_MAX, ObservedCommand};
 use super::report::{DatabaseTraffic, Problem};
+use crate::transfer::replay::has_foreign_pattern;
 
 /// The most clients in WATCH or MULTI that are followed. MONITOR does not show that a client has disconnected.
 pub(super) const TRANSACTIONS_MAX: usize = 20_000;
@@ -205,12 +205,6 @@ fn check_nested(spec: &Spec) -> Option<Problem> {
 
 /// Checks the BY and GET patterns of SORT.
 fn check_patterns(spec: &Spec, command: &ObservedCommand, sample: &KeySample) -> Option<Problem> {
-    let Keys::Sort { .. } = spec.keys else { return None };
-    let args = command.args.as_args();
-    let mut options = args.iter().zip(args.iter().skip(1)).skip(2);
-    let leaves_slot = options.any(|(option, pattern)| {
-        (option.eq_ignore_ascii_case(b"BY") || option.eq_ignore_ascii_case(b"GET"))
-            && !is_sort_pattern_local(pattern, |key| sample.has_slot_of(key))
-    });
+    let leaves_slot = has_foreign_pattern(spec, &command.args, |key| sample.has_slot_of(key));
     leaves_slot.then_some(Problem::CrossSlot)
 }

@@ -23,7 +23,7 @@ pub(super) struct ObservedCommand {
 /// One line on a connection that has sent MONITOR.
 pub(super) enum MonitorLine {
     Command(ObservedCommand),
-    /// The reply to a PING on that connection.
+    /// An error reply to a request on that connection.
     Reply,
     Malformed,
 }
@@ -98,7 +98,7 @@ impl MonitorParser {
 
     fn finish(self) -> MonitorLine {
         let Self { position, head, args, is_truncated, .. } = self;
-        if head.starts_with(b"+PONG") || head.starts_with(b"-") {
+        if head.starts_with(b"-") {
             return MonitorLine::Reply;
         }
         let head = String::from_utf8_lossy(&head);

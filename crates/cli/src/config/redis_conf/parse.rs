@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use annulet_commands::split_line;
+use annulet_net::text_file::{self, TextKind};
 
 use crate::config::ConfigSource;
 
@@ -64,7 +65,7 @@ impl ParsedFile {
     /// Parses the `content` of the file at `path`.
     pub(super) fn parse(
         path: &Path,
-        content: &[u8],
+        content: &str,
         dir_flag: Option<&Path>,
     ) -> Result<Self, String> {
         let mut file = Self { dir_flag: dir_flag.map(Path::to_owned), ..Self::default() };
@@ -104,13 +105,14 @@ impl ParsedFile {
         self.directives.extract_if(.., |directive| directive.name == name).last()
     }
 
-    fn append(&mut self, path: &Path, content: &[u8], depth: usize) -> Result<(), String> {
-        for (number, line) in (1..).zip(content.split(|byte| *byte == b'\n')) {
-            if line.trim_ascii().starts_with(b"#") {
+    fn append(&mut self, path: &Path, content: &str, depth: usize) -> Result<(), String> {
+        for (number, line) in (1..).zip(content.lines()) {
+            if line.trim_start().starts_with('#') {
                 continue;
             }
             let location = format!("{}:{number}", path.display());
-            let words = split_line(line).ok_or(format!("{location}: unbalanced quotes"))?;
+            let words =
+                split_line(line.as_bytes()).ok_or(format!("{location}: unbalanced quotes"))?;
             let words: Result<Vec<_>, _> = words.into_iter().map(String::from_utf8).collect();
             let words = words.map_err(|_| format!("{location}: the line is not UTF-8"))?;
             let (name, arguments) = match &words[..] {
@@ -158,7 +160,7 @@ impl ParsedFile {
             vec![self.resolve(pattern)]
         };
         for path in paths {
-            let content = std::fs::read(&path).map_err(|error| {
+            let content = text_file::read(&path, TextKind::Settings).map_err(|error| {
                 directive.error(&format!("cannot read {}: {error}", path.display()))
             })?;
             self.append(&path, &content, depth)?;

@@ -307,7 +307,7 @@ fn files_of_redis_in_the_directory_are_named() {
     ] {
         let notes = load(&text, "").notes.concat();
         assert!(notes.contains(&format!("annulet restore {path}/{file}")), "{notes}");
-        assert!(notes.contains("annulet import"), "{notes}");
+        assert!(notes.contains(&format!("annulet restore {path}/appendonly.aof")), "{notes}");
     }
 }
 

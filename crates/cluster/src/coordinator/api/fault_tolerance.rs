@@ -23,6 +23,8 @@ pub struct NameNodeLocation {
     pub etcd: Vec<String>,
     /// Those members of `etcd` that did not answer the NameNode's last check.
     pub silent_etcd: Vec<String>,
+    /// The scheduled backups of the NameNode's machine, if there are any.
+    pub backups: Option<super::BackupReport>,
 }
 
 impl NameNodeLocation {

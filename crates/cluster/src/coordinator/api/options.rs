@@ -44,6 +44,8 @@ pub struct Options {
     pub sharded_databases: ShardedDatabases,
     /// Whether other machines can reach the NameNode. Then an empty store may be that of a machine that was set up again.
     pub is_on_network: bool,
+    /// Whether `annulet server` runs the nodes, so that an operator cannot give them flags.
+    pub is_supervised: bool,
     /// How an operator deletes the store, as an instruction for messages.
     pub store_deletion_step: String,
     /// Whether large settings may change only at a limited rate, because the store is shared with other applications.
@@ -62,6 +64,7 @@ impl Default for Options {
             former_leader: None,
             sharded_databases: ShardedDatabases::default(),
             is_on_network: false,
+            is_supervised: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),
             limits_settings_rate: false,
         }

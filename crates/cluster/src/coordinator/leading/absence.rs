@@ -51,15 +51,19 @@ pub(super) fn begin_absence(leader: &mut Leader<'_>, id: &NodeId) {
     store_absences(leader.cluster);
 }
 
-/// Gives a node with a new id the slots of one that has crashed, because it is probably its replacement.
+/// Gives a node with a new id the slots of one that has crashed, because it is probably its replacement. With `annulet server`,
+/// that also holds for a node that was stopped, as the first step of a replacement. If it returns, it joins as a further node.
 pub(crate) fn inherit_absence(cluster: &mut Cluster, new: &NodeId) {
-    let has_crashed = |(id, it): &(&NodeId, &TimedAbsence)| {
-        !it.absence.is_restart && !cluster.members.contains_key(*id)
-    };
-    let oldest = cluster.absences.iter().filter(has_crashed).min_by_key(|(_, it)| it.since_ms);
+    let gone = cluster.absences.iter().filter(|(id, it)| {
+        (!it.absence.is_restart || cluster.options.is_supervised)
+            && !cluster.members.contains_key(*id)
+    });
+    let oldest = gone.min_by_key(|(_, it)| (it.absence.is_restart, it.since_ms));
     let oldest = oldest.map(|(id, _)| id.clone()).filter(|_| !cluster.absences.contains_key(new));
-    if let Some(absence) = oldest.and_then(|id| cluster.absences.remove(&id)) {
-        cluster.absences.insert(new.clone(), absence);
+    if let Some(mut inherited) = oldest.and_then(|id| cluster.absences.remove(&id)) {
+        // The new node has no copies from which a partial sync could continue.
+        inherited.absence.is_restart = false;
+        cluster.absences.insert(new.clone(), inherited);
         store_absences(cluster);
     }
 }

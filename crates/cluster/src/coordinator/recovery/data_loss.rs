@@ -51,6 +51,10 @@ pub(crate) fn data_loss_reason(
                 && (may_be_empty || reported_copy(registration, slot, record).is_some()))
     };
     let slots = Slot::all().filter(is_lost).count();
+    let (data_dir, accept) = match cluster.options.is_supervised {
+        true => ("data_dir", "the variable ANNULET_DATANODE__ACCEPT_DATA_LOSS="),
+        false => ("--data-dir", "--accept-data-loss "),
+    };
     let (found, advice) = match registration.disk {
         None => (
             "has no data directory",
@@ -59,14 +63,14 @@ pub(crate) fn data_loss_reason(
         Some(_) => (
             "has one that is empty, outdated or truncated",
             format!(
-                "with --accept-data-loss {} to start anyway and lose the writes that this directory lacks",
+                "with {accept}{} to start anyway and lose the writes that this directory lacks",
                 old.node().inc
             ),
         ),
     };
     (slots > 0).then(|| {
         format!(
-            "the data directory of {id} has the last copy of {slots} slots, and this process {found}; start it with the right --data-dir, or {advice}"
+            "the data directory of {id} has the last copy of {slots} slots, and this process {found}; start it with the right {data_dir}, or {advice}"
         )
     })
 }

@@ -10,8 +10,8 @@ use super::sharding_advice::sharding_notes;
 use super::unsettled::unsettled_reasons;
 use super::warnings::warnings;
 use crate::coordinator::api::{
-    DatabaseRow, DepartedNode, DepartedRow, HealthTotals, MigrationProgress, NodeRow, Overview,
-    PendingMigration, ReplicationStatus, Status,
+    BackupReport, DatabaseRow, DepartedNode, DepartedRow, HealthTotals, MigrationProgress, NodeRow,
+    Overview, PendingMigration, ReplicationStatus, Status,
 };
 use crate::coordinator::members::links::unexplained_broken_links;
 use crate::coordinator::members::node_losses::recent_losses;
@@ -25,6 +25,11 @@ pub(crate) fn status_with(snapshot: &Snapshot<'_>, reasons: Vec<String>) -> Stat
     let mut warnings = warnings(snapshot.cluster, snapshot.refusals);
     let replicas = snapshot.cluster.policy().replicas;
     warnings.extend(fault_tolerance.iter().flat_map(|it| it.warnings(replicas)));
+    let backups = BackupReport::of_cluster(
+        &snapshot.cluster.identity.cluster_id.to_string(),
+        snapshot.namenodes,
+    );
+    warnings.extend(backups.iter().flat_map(BackupReport::warnings));
     let mut traffic = Box::<Traffic>::default();
     // The last heartbeat of a failed member is out of date.
     let live = snapshot
@@ -34,6 +39,8 @@ pub(crate) fn status_with(snapshot: &Snapshot<'_>, reasons: Vec<String>) -> Stat
         .filter(|it| it.link.is_some() && it.failure_checked_ms.is_none());
     live.for_each(|member| traffic.add(&member.load.traffic));
     let databases = databases(snapshot.cluster);
+    let mut notes = sharding_notes(snapshot.cluster, &databases);
+    notes.extend(backups.and_then(|it| it.note()));
     Status {
         namenodes: match snapshot.namenodes.len() {
             ..=1 => Vec::new(),
@@ -42,7 +49,7 @@ pub(crate) fn status_with(snapshot: &Snapshot<'_>, reasons: Vec<String>) -> Stat
         settled: reasons.is_empty(),
         reasons,
         warnings,
-        notes: sharding_notes(snapshot.cluster, &databases),
+        notes,
         cluster_id: snapshot.cluster.identity.cluster_id.clone(),
         version: snapshot.cluster.version,
         generation: snapshot.cluster.identity.generation,

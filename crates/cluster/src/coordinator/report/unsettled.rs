@@ -52,6 +52,9 @@ pub(crate) fn unsettled_reasons(snapshot: &Snapshot<'_>) -> Vec<String> {
         {
             reasons.push(SURVIVOR_WAIT_REASON.to_owned());
         }
+        BootstrapState::Empty if snapshot.cluster.options.is_supervised => {
+            reasons.push("no DataNode has joined yet; the log of each machine says why".to_owned());
+        }
         BootstrapState::Empty => {
             reasons
                 .push("no DataNode has joined yet; start one with \"annulet datanode\"".to_owned());

@@ -47,7 +47,7 @@ impl Registrar<'_> {
         }
         adopt_cluster(self.cluster, self.phase, self.recovery, now_ms, &registration);
         if lacks_topology(self.cluster, &registration) {
-            let reason = "the node's data directory has no topology, so it waits for another node of its cluster; if there is none, start the node with another --data-dir";
+            let reason = "the node's data directory has no topology, so it waits for another node of its cluster; if there is none, start the node with another data directory";
             return self.refuse(link, &registration.node, Refusal::TryAgain, reason.to_owned());
         }
         if let Some(theirs) = other_cluster(self.cluster, &registration) {
@@ -330,8 +330,12 @@ impl Registrar<'_> {
         else {
             return;
         };
+        let advice = match self.cluster.options.is_supervised {
+            true => "if this machine is a copy, move its data directory away",
+            false => "choose another one with --id",
+        };
         let reason = format!(
-            "a running process at {} holds the id {}; choose another one with --id, or stop that process",
+            "a running process at {} holds the id {}; {advice}, or stop that process",
             self.cluster
                 .members
                 .get(&old.id)

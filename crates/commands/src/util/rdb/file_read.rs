@@ -185,7 +185,8 @@ impl<R: BufRead> RdbReader<R> {
         self.summed + self.bytes.len() as u64
     }
 
-    /// Returns the next record, or `None` once after the last one, when the checksum has been verified.
+    /// Returns the next record, or `None` once after the last one, when the checksum has been verified. Reads nothing
+    /// beyond that, where an append-only file has its commands.
     ///
     /// # Errors
     /// When the input fails, is damaged or incomplete, or has a record whose length is not known.
@@ -374,11 +375,7 @@ impl<R: BufRead> RdbReader<R> {
         if self.version >= 5 && ![0, expected].contains(&u64::from_le_bytes(self.array()?)) {
             return Err(self.error("the file is damaged: its checksum is wrong"));
         }
-        match self.input.fill_buf().map(<[u8]>::is_empty) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(self.error("more data follows the end, as in an append-only file")),
-            Err(error) => Err(self.error(&error.to_string())),
-        }
+        Ok(())
     }
 
     /// Reads a count, and calls `element` that many times.

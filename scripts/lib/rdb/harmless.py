@@ -1,0 +1,75 @@
+"""The scenarios of scripts/checks/rdb in which an import must not harm its source."""
+import random
+import signal
+
+from ..processes import free_port
+from .check import watch
+from .setup import PATIENCE_S, ended, expect, finish, until
+
+
+def import_offset(source):
+    """The offset that the only replica has acknowledged."""
+    return int(source.info()["slave0"].split("offset=")[1].split(",")[0])
+
+
+def source_failover(setup):
+    """FAILOVER never chooses the import, and SHUTDOWN does not wait for it."""
+    source = setup.redis("--repl-ping-replica-period", 3600)
+    source.query("SET", "a", 1)
+    process = setup.follow(source.url)
+    # At first, the source's stream is empty.
+    for _ in range(2):
+        offset = int(source.info()["master_repl_offset"])
+        until("the import has caught up", lambda: abs(import_offset(source) - offset) <= 1)
+        source.query("FAILOVER", "TIMEOUT", 600)
+        until("the failover ends", lambda: source.info()["master_failover_state"] != "waiting-for-sync")
+        expect((source.info()["role"], source.query("INCR", "a") > 1), ("master", True))
+    source.query("CONFIG", "SET", "shutdown-timeout", 10 * PATIENCE_S)
+    source.send([["SHUTDOWN", "NOSAVE"]])
+    source.process.wait_for("exit", source.process.has_exited, PATIENCE_S)
+    expect(setup.connect().query("GET", "a"), b"3")
+    finish(process, "may be missing")
+
+
+def full_source(setup):
+    """A source without room gets no replication backlog and no MONITOR, and a check ends when its output piles up."""
+    source = setup.redis("--maxmemory", "20mb", "--repl-backlog-size", "30mb")
+    source.query("SET", "a", 1)
+    setup.run("import", source.url, fails_with=["repl-backlog-size", "--allow-source-evictions"])
+    setup.run("import", source.url, "--check", fails_with=["MONITOR could make it evict"])
+    expect(source.info()["repl_backlog_active"], "0")
+    setup.run("import", source.url, "--once", "--allow-source-evictions")
+    # The backlog exists now, so another import needs room only for its connections.
+    setup.run("import", source.url, "--once", "--flush")
+    source.query("CONFIG", "SET", "maxmemory", 1)
+    setup.run("import", source.url, "--flush", fails_with=["--allow-source-evictions"])
+
+    # The source itself disconnects a check that reads nothing, as on a broken link.
+    source.query("CONFIG", "SET", "maxmemory", "60mb", "repl-backlog-size", "1mb")
+    process, value = watch(setup, source.url), random.Random(1).randbytes(100_000)
+    process.send_signal(signal.SIGSTOP)
+    until("the check is disconnected", lambda: source.query("SET", "a", value) and b"subscribe" not in source.query("CLIENT", "LIST"))
+    process.send_signal(signal.SIGCONT)
+    ended(process, "run the check again")
+
+    process = watch(setup, source.url)
+    source.query("SETRANGE", "large", 20 << 20, "x")
+    ended(process, "the check has stopped")
+
+
+def dropped_import(setup):
+    """The errors name the output limit of a source that drops the import, and the primary behind a Sentinel."""
+    source = setup.redis("--client-output-buffer-limit", "replica 2mb 0 0", "--repl-backlog-size", "1mb", "--rdb-key-save-delay", 10**8)
+    source.query("SET", "a", 1)
+    process = setup.start("import", source.url)
+    until("the snapshot begins", lambda: source.info()["rdb_bgsave_in_progress"] == "1")
+    source.pipeline([["SET", "a", "x" * 500_000]] * 10)
+    # The child that writes the snapshot keeps the socket open until it ends.
+    source.query("FLUSHALL")
+    ended(process, "client-output-buffer-limit")
+
+    port, config = free_port(), setup.folder / "sentinel.conf"
+    config.write_text(f"port {port}\nbind 127.0.0.1\nsentinel monitor main 127.0.0.1 {source.port} 1\n")
+    setup.processes.start([setup.program, config, "--sentinel"], port)
+    for command in ["import", "export"]:
+        setup.run(command, f"redis://127.0.0.1:{port}", fails_with=["is a Sentinel", f"main is at 127.0.0.1:{source.port}"])
