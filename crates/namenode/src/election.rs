@@ -288,7 +288,8 @@ impl Candidate {
         stored: &[u8],
         command: String,
     ) -> Result<(), StoreError> {
-        let secrets = self.former_secret.iter().chain([&self.secret]);
+        let marked = self.secret.with_byte_order_mark();
+        let secrets = self.former_secret.iter().chain([&self.secret, &marked]);
         // A rotation may have ended while the service was unavailable.
         let others = [self.stored_fingerprint.clone(), NO_SECRET_FINGERPRINT.to_owned()];
         let mut known = secrets.flat_map(|it| it.fingerprints(salt)).chain(others);

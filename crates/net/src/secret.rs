@@ -105,12 +105,14 @@ pub enum SecretError {
 }
 
 impl Secret {
-    /// Creates a secret from its text; blanks and empty lines around each line are ignored.
+    /// Creates a secret from its text. Empty lines, and blanks and byte order marks around each line, are ignored.
     ///
     /// # Errors
     /// When it is empty, or a line has less than [`SECRET_BYTES_MIN`] bytes.
     pub fn new(text: &str) -> Result<Self, SecretError> {
-        let lines = text.lines().map(|line| line.trim().as_bytes()).filter(|line| !line.is_empty());
+        let is_blank = |it: char| it.is_whitespace() || it == '\u{feff}';
+        let lines = text.lines().map(|line| line.trim_matches(is_blank).as_bytes());
+        let lines = lines.filter(|line| !line.is_empty());
         let keys: Vec<_> =
             lines.map(|line| SecretKey { text: line.into(), key: line.into() }).collect();
         if keys.is_empty() || keys.iter().any(|it| it.text.len() < SECRET_BYTES_MIN) {
@@ -139,6 +141,15 @@ impl Secret {
             text: password.as_bytes().into(),
             key: key.as_slice().into(),
         }])))
+    }
+
+    /// Returns this secret as earlier releases read it from a file with a byte order mark. It only serves to recognize their stores.
+    pub fn with_byte_order_mark(&self) -> Self {
+        let marked = |it: SecretKey| SecretKey {
+            key: ["\u{feff}".as_bytes(), &it.key].concat().into(),
+            ..it
+        };
+        Self(Arc::new(Mutex::new(self.keys().into_iter().map(marked).collect())))
     }
 
     /// Reads a secret from a file. A thread reads a regular file again every second, until the last clone is dropped.

@@ -508,15 +508,21 @@ fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
 }
 
 #[test]
-fn a_store_of_a_cluster_without_a_secret_opens_with_one() {
-    let mut cluster = EtcdCluster::start_etcd(1, &[]);
-    // "/annulet/secret-fingerprint" and "none" in Base64.
+fn a_store_without_a_secret_or_with_a_byte_order_mark_in_its_secret_opens() {
+    // In Base64: "/annulet/secret-fingerprint", "none", and the fingerprint of the secret below with its mark.
     let key = "L2FubnVsZXQvc2VjcmV0LWZpbmdlcnByaW50";
-    cluster.post("kv/put", &json!({ "key": key, "value": "bm9uZQ==" }));
-    cluster.start_namenode(cluster.namenodes[0], &[]);
-    cluster.leader();
-    let stored = cluster.post("kv/range", &json!({ "key": key }));
-    assert_ne!(stored["kvs"][0]["value"], "bm9uZQ==", "the fingerprint is still \"none\"");
+    let marked =
+        "OWNmZmIzZmU4YzVkMWZmNmE4NDg5ODQ4ZDBjYWRlNzE0OTdiZmM5YzkyY2EwMmQ2Yzg3M2Q1ODhkMjQyNzk2YQ==";
+    for former in ["bm9uZQ==", marked] {
+        let mut cluster = EtcdCluster::start_etcd(1, &[]);
+        cluster.post("kv/put", &json!({ "key": key, "value": former }));
+        let secret = cluster.directory.path().join("secret");
+        std::fs::write(secret, "\u{feff}saved by an editor").expect("a file");
+        cluster.start_namenode(cluster.namenodes[0], &["--secret-file", "secret"]);
+        wait::until("the fingerprint is replaced", ELECTION_TIMEOUT, || {
+            cluster.post("kv/range", &json!({ "key": key }))["kvs"][0]["value"] != former
+        });
+    }
 }
 
 #[test]

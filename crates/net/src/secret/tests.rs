@@ -120,6 +120,13 @@ fn a_password_of_any_length_makes_a_secret_that_may_be_said_as_it_is() {
     assert_eq!(key, "9f623c045e690b87b9bd5f17b92f028cb1b740635f0dda349e9edbe176a483ee");
 }
 
+/// A rotation appends a file to another one, and then swaps the lines.
+#[test]
+fn a_byte_order_mark_is_ignored_on_each_line() {
+    let marked = secret(&format!("\u{feff}{TEXT}\n\u{feff}another secret of 32\n\u{feff}"));
+    assert_eq!(marked, secret(&format!("{TEXT}\nanother secret of 32")));
+}
+
 #[test]
 fn a_file_that_every_user_can_read_is_noticed() {
     let path = std::env::temp_dir().join(format!("annulet-secret-{}", std::process::id()));
