@@ -129,7 +129,8 @@ impl BackupSchedule {
             // This process may have the password of the user `default` in that variable.
             command.is_isolated = true;
         }
-        let free_bytes_min = self.on_disk(Self::prepare).await?;
+        let next = name.clone();
+        let free_bytes_min = self.on_disk(move |schedule| schedule.prepare(&next)).await?;
         let outcome = tokio::select! {
             outcome = process.run(&command) => outcome,
             reason = self.until_space_is_short(free_bytes_min) => Err(reason),
@@ -181,9 +182,11 @@ impl BackupSchedule {
         fs::remove_dir_all(self.unfinished_directory())
     }
 
-    /// Creates the directories, and returns how many bytes must stay free.
-    fn prepare(&self) -> io::Result<u64> {
+    /// Creates the directories for the backup `name`, and returns how many bytes must stay free.
+    fn prepare(&self, name: &BackupName) -> io::Result<u64> {
         annulet_net::fs::create_directory(&self.unfinished_directory())?;
+        // An operator may have lowered `keep` to make room.
+        self.prune(name, self.keep)?;
         let reserve_bytes =
             FREE_BYTES_MIN.min(annulet_net::fs::capacity_bytes(&self.directory)? / 4);
         Ok(reserve_bytes.max(annulet_net::fs::available_bytes(&self.directory)? / 2))
@@ -191,13 +194,21 @@ impl BackupSchedule {
 
     /// Makes a complete file a backup, and then deletes those of its cluster that are too many.
     fn publish(&self, unfinished: &Path, name: &BackupName) -> io::Result<()> {
-        let path = |name: &BackupName| self.directory.join(name.to_string());
-        fs::rename(unfinished, path(name))?;
+        fs::rename(unfinished, self.path(name))?;
         File::open(&self.directory)?.sync_all()?;
-        tracing::info!("wrote the backup {}", path(name).display());
+        tracing::info!("wrote the backup {}", self.path(name).display());
+        self.prune(name, self.keep - 1)
+    }
+
+    /// Deletes the backups of the same cluster that are older than `name`, except the `kept` newest of them.
+    fn prune(&self, name: &BackupName, kept: usize) -> io::Result<()> {
         // A later leader may have written newer files to a shared directory meanwhile.
         let older = self.list(Some(&name.cluster_id))?.into_iter().rev().filter(|it| it < name);
-        older.skip(self.keep - 1).try_for_each(|old| fs::remove_file(path(&old)))
+        older.skip(kept).try_for_each(|old| fs::remove_file(self.path(&old)))
+    }
+
+    fn path(&self, name: &BackupName) -> PathBuf {
+        self.directory.join(name.to_string())
     }
 
     /// Returns the backups of a cluster, the oldest first. A stand-by does not know its cluster, and gets those of any.
@@ -211,20 +222,17 @@ impl BackupSchedule {
     fn newest(&self, cluster_id: Option<&str>) -> io::Result<Option<BackupFile>> {
         let now_s = clock::unix_millis() / 1000;
         let newest = self.list(cluster_id)?.into_iter().rfind(|it| it.time_s <= now_s);
-        Ok(newest.map(|name| {
-            let path = self.directory.join(name.to_string());
-            BackupFile {
-                location: format!("{}:{}", self.host, path.display())
-                    .replace(char::is_control, " "),
-                age_s: now_s - name.time_s,
-                cluster_id: name.cluster_id,
-            }
+        Ok(newest.map(|name| BackupFile {
+            location: format!("{}:{}", self.host, self.path(&name).display())
+                .replace(char::is_control, " "),
+            age_s: now_s - name.time_s,
+            cluster_id: name.cluster_id,
         }))
     }
 }
 
 /// The name of a backup, as in `annulet-2027-01-05T18.00.00Z_CLUSTER.rdb`. It has no colons, which `scp` takes for a host.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct BackupName {
     /// The Unix time at which it was begun, in seconds.
     time_s: u64,
@@ -277,5 +285,11 @@ mod tests {
         assert_eq!(left, [&other, &old, new, &future, "annulet-mine.rdb"]);
         assert!(schedule.newest(Some("x")).unwrap().unwrap().location.ends_with(new));
         assert_eq!(schedule.newest(Some("z")).unwrap(), None);
+
+        // A lower limit makes room before the next attempt.
+        let schedule = BackupSchedule { keep: 1, ..schedule };
+        schedule.prepare(&name(4, "x")).unwrap();
+        let times_s = schedule.list(Some("x")).unwrap().into_iter().map(|it| it.time_s);
+        assert_eq!(Vec::from_iter(times_s), [3, 9_000_000_000]);
     }
 }

@@ -351,10 +351,16 @@ fn no_slot_waits_for_a_machine_that_was_stopped_and_replaced() {
 
 #[test]
 fn another_machine_continues_the_backups_and_an_unfinished_one_never_counts() {
-    let mut cluster = Machines::init(&[2, 3, 4], &[]);
-    cluster.edit("# backup_interval = \"6h\"", "backup_interval = \"2s\"\nbackup_keep = 2");
+    let mut cluster = Machines::init(&[2, 3, 4], &["--no-tls"]);
+    let settings = "backup_interval = '2s'\nbackup_keep = 2\nbackup_user = 'saver'\nbackup_password_file = 'saver'";
+    cluster.edit("# backup_interval = \"6h\"", settings);
+    fs::write(cluster.path("annulet-cluster/saver"), "its password\n").unwrap();
     (2..=4).for_each(|machine| cluster.start(machine));
     cluster.wait_until_whole();
+    assert_eq!(cluster.increment(2), [1; KEYS]);
+    cluster.wait_for_status(&["see password_file and backup_user"]);
+    let user = ["ACL", "SETUSER", "saver", "on", ">its password", "~*", "+@all"];
+    assert_eq!(cluster.client(2).call(&user), Value::ok());
     let is_unfinished = |name: &String| name.starts_with(".unfinished");
     let mut seen = BTreeSet::new();
     let mut writer = 0;
@@ -381,6 +387,7 @@ fn another_machine_continues_the_backups_and_an_unfinished_one_never_counts() {
         let restore = ["restore", "--flush", "--node", &node, &format!("{path}.rdb")];
         owner != host(writer) && output(&mut cluster.command(&restore)).status.success()
     });
+    assert_eq!(cluster.increment(others[0]), [2; KEYS]);
 
     for machine in others {
         let directory = cluster.path(&format!("data-{machine}/backups"));

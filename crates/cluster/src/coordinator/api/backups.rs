@@ -31,12 +31,19 @@ pub struct BackupFile {
 
 impl BackupReport {
     /// Returns the leader's report with the newest backup of this cluster on the machine of any running NameNode; `None` if no
-    /// backups are scheduled. The leader is the first of `namenodes`.
+    /// machine schedules backups. The leader is the first of `namenodes`.
     pub fn of_cluster(cluster_id: &str, namenodes: &[NameNodeLocation]) -> Option<Self> {
         let files = namenodes.iter().filter_map(|it| it.backups.as_ref()?.newest.as_ref());
         let newest =
             files.filter(|it| it.cluster_id == cluster_id).min_by_key(|it| it.age_s).cloned();
-        Some(Self { newest, ..namenodes.first()?.backups.clone()? })
+        let mut report = namenodes.iter().find_map(|it| it.backups.clone())?;
+        if let Some(leader) = namenodes.first().filter(|it| it.backups.is_none()) {
+            report.failure = Some(format!(
+                "no backups are made, because the machine of the leading NameNode {} has no backup_interval; add it there, and restart annulet",
+                leader.address
+            ));
+        }
+        Some(Self { newest, ..report })
     }
 
     /// Returns whether the next backup should begin.
@@ -109,5 +116,14 @@ mod tests {
             let report = cluster_with(ages_s);
             assert_eq!((report.is_due(), report.warnings().count()), (is_due, warnings));
         }
+    }
+
+    #[test]
+    fn a_leader_without_a_schedule_does_not_hide_that_backups_are_missing() {
+        let mut namenodes = [NameNodeLocation::default(), NameNodeLocation::default()];
+        assert_eq!(BackupReport::of_cluster("own", &namenodes), None);
+        namenodes[1].backups = Some(BackupReport { interval_s: 100, ..Default::default() });
+        let report = BackupReport::of_cluster("own", &namenodes).unwrap();
+        assert!(report.is_overdue() && report.failure.unwrap().contains("has no backup_interval"));
     }
 }
