@@ -1,5 +1,4 @@
 """The scenarios of scripts/checks/rdb for append-only files."""
-import os
 import random
 import shutil
 from pathlib import Path
@@ -97,9 +96,13 @@ def append_only_faults(setup):
         setup.run("restore", directory, "--flush", fails_with=[error])
     increment.write_bytes(whole)
     setup.run("restore", directory, directory, "--flush", fails_with=["same"])
-    os.utime(source.rdb, (0, 0))
-    expect("is newer" in setup.run("restore", source.rdb, "--db", "0:9"), True)
-    setup.connect(9).query("FLUSHDB")
+    (setup.folder / "appendonly.aof").touch()
+    setup.run("restore", "appendonly.aof", "--flush", fails_with=["it is empty"])
+    shutil.copy(source.rdb, setup.folder / "dump.rdb")
+    # The warning also comes if the restore ends before it has loaded anything.
+    for path, later in [(source.rdb, "appendonlydir"), ("dump.rdb", "appendonly.aof")]:
+        setup.run("restore", path, fails_with=[f"{later} may have later writes"])
+    (setup.folder / "appendonly.aof").unlink()
     shutil.copy(base, setup.folder / "dump.rdb")
     setup.run("restore", "dump.rdb", "--flush", fails_with=["only a part of an append-only directory"])
     with (directory / "appendonly.aof.manifest").open("a") as manifest:

@@ -19,6 +19,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     let stop = StopRequest::listen(deadlines::RESUME_ADVICE)?;
     let sources = args.files.iter().map(|path| RestoreSource::open(path, &stop));
     let sources = sources.collect::<CliResult<Vec<_>>>()?;
+    sources.iter().filter_map(|it| it.caveat.as_deref()).for_each(output::announce);
     let RestoreArgs { load: args, allow_evictions, .. } = args;
     let databases = choose_databases(&sources, args.db.as_ref())?;
     let mut target = Target::connect(&args.node, databases).await?;
@@ -33,8 +34,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     report.prepare(&mut target, args).await?;
     let loaded = fill(&mut target, &sources, &report, args, *allow_evictions, &stop).await;
     let loaded = deadlines::resume(&args.node, &mut target, loaded).await?;
-    let mut text = String::from_iter(sources.iter().filter_map(|it| it.caveat.clone()));
-    text += &target.summary("restored", &loaded.counts);
+    let mut text = target.summary("restored", &loaded.counts);
     if sources.iter().any(RestoreSource::has_commands) {
         text += "; those that have expired since the files were written are being removed";
     } else if loaded.expired > 0 {

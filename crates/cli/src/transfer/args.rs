@@ -87,7 +87,7 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     pub(crate) once: bool,
     /// Copy nothing: watch the source's commands, and report which databases can be sharded. Needs no annulet cluster. Uses MONITOR, which slows the source
-    #[arg(long, conflicts_with_all = ["once", "flush"])]
+    #[arg(long, conflicts_with_all = ["once", "flush", "allow_source_evictions"])]
     pub(crate) check: bool,
     /// Begin to copy at once, which is the default
     #[arg(long, hide = true, conflicts_with_all = ["check", "duration"])]

@@ -54,7 +54,7 @@ impl RestoreSource {
     /// Opens a file, a manifest, or the directory of a manifest, and finds where its complete commands end.
     ///
     /// # Errors
-    /// When a file is missing or damaged, or is only a part of an append-only directory.
+    /// When a file is missing, empty or damaged, or is only a part of an append-only directory.
     pub(crate) fn open(path: &Path, stop: &StopRequest) -> CliResult<Self> {
         let listed = listed_files(path)?;
         let is_alone = listed.is_none();
@@ -66,6 +66,10 @@ impl RestoreSource {
             let (length, file) =
                 opened.map_err(|error| CliError::Failed(format!("cannot open {name}: {error}")))?;
             files.push(CommandFile { name, file, range: 0..length });
+        }
+        // A failed copy must not make --flush delete all keys.
+        if files.iter().all(|file| file.range.is_empty()) {
+            return Err(cannot_read(path.display(), "it is empty"));
         }
         let has_aof_name = path.extension().is_some_and(|it| it == "aof");
         let is_aof = has_aof_name || !is_alone;
@@ -96,7 +100,7 @@ impl RestoreSource {
                 return Err(file.failed(reason));
             } else if end < file.range.end {
                 torn_tail = Some(format!(
-                    "{} ends within a command or a transaction, as after a crash; its last {} are left out, as Redis does\n",
+                    "{} ends within a command or a transaction, as after a crash; its last {} are left out, as Redis does",
                     file.name,
                     size(file.range.end - end)
                 ));
@@ -107,7 +111,7 @@ impl RestoreSource {
         if let Some(snapshot) = &mut snapshot {
             snapshot.has_later_writes = !files.is_empty() || torn_tail.is_some();
         }
-        let caveat = torn_tail.or_else(|| newer_directory(path).filter(|_| !is_aof));
+        let caveat = torn_tail.or_else(|| append_only_warning(path).filter(|_| !is_aof));
         Ok(Self { name, snapshot, command_files: files, caveat })
     }
 
@@ -145,18 +149,15 @@ fn listed_files(path: &Path) -> CliResult<Option<Vec<PathBuf>>> {
     Ok(None)
 }
 
-/// Returns a line about the append-only directory beside an RDB file, if Redis has written to it after that file.
-fn newer_directory(path: &Path) -> Option<String> {
-    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
-    let directory = path.with_file_name("appendonlydir");
-    let files = manifest::read(manifest::find(&directory).ok()?.first()?).ok()?;
-    (modified(files.last()?)? > modified(path)?).then(|| {
-        format!(
-            "warning: {} is newer than {}; to get the latest writes, restore that directory instead\n",
-            directory.display(),
-            path.display()
-        )
-    })
+/// Returns a warning if append-only data lies beside an RDB file. Their times do not tell which is newer, because a copy changes them.
+fn append_only_warning(path: &Path) -> Option<String> {
+    let beside = ["appendonlydir", "appendonly.aof"].map(|name| path.with_file_name(name));
+    let found = beside.into_iter().find(|it| it.exists())?;
+    Some(format!(
+        "warning: {} may have later writes than {}; if Redis ran with appendonly yes, restore that instead",
+        found.display(),
+        path.display()
+    ))
 }
 
 /// Returns the error for one file of an append-only directory.
