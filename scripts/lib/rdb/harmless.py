@@ -37,6 +37,12 @@ def full_source(setup):
     source.query("SET", "a", 1)
     setup.run("import", source.url, fails_with=["repl-backlog-size", "--allow-source-evictions"])
     setup.run("import", source.url, "--check", fails_with=["MONITOR could make it evict"])
+    # The backlog would fit, but would take the room that a large request needs: one of 1 MB, or one that the source has seen.
+    for value_mib, room_mib in [(0, 2), (8, 14)]:
+        source.query("CONFIG", "SET", "maxmemory", 0, "repl-backlog-size", "1mb")
+        source.pipeline([["SET", "a", bytes(value_mib << 20)], ["SET", "a", 1]])
+        source.query("CONFIG", "SET", "maxmemory", int(source.info()["used_memory"]) + (room_mib << 20))
+        setup.run("import", source.url, "--once", fails_with=["the requests of its clients"])
     expect(source.info()["repl_backlog_active"], "0")
     setup.run("import", source.url, "--once", "--allow-source-evictions")
     # The backlog exists now, so another import needs room only for its connections.

@@ -20,6 +20,10 @@ pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory that the connections of an import take at a source, in bytes.
 const CONNECTIONS_BYTES: u64 = 256 * 1024;
+/// The least and the most memory that a new backlog leaves for the requests and replies of the source's clients, in bytes.
+/// The least is enough to overwrite a value of 1 MB. The most applies if the source once had many more keys.
+const HEADROOM_BYTES_MIN: u64 = 3 << 20;
+const HEADROOM_BYTES_MAX: u64 = 64 << 20;
 
 /// One server.
 #[derive(Clone, Debug)]
@@ -55,15 +59,18 @@ pub(crate) struct SourceMemory {
     pub(crate) used_bytes: u64,
     /// Its `maxmemory`; 0 for no limit.
     limit_bytes: u64,
+    /// By how much its peak exceeds its present use.
+    burst_bytes: u64,
 }
 
 impl SourceMemory {
     /// Reads a reply to INFO.
     pub(crate) fn of(info: &Value) -> Self {
-        let uncounted_bytes = info_number(info, "mem_not_counted_for_evict");
+        let total_bytes = info_number(info, "used_memory");
         Self {
-            used_bytes: info_number(info, "used_memory").saturating_sub(uncounted_bytes),
+            used_bytes: total_bytes.saturating_sub(info_number(info, "mem_not_counted_for_evict")),
             limit_bytes: info_number(info, "maxmemory"),
+            burst_bytes: info_number(info, "used_memory_peak").saturating_sub(total_bytes),
         }
     }
 
@@ -190,15 +197,20 @@ impl Source {
     /// Fails if an import would bring the source to its `maxmemory`. This cannot be left to a later check, because a new
     /// backlog stays and grows for `repl-backlog-ttl` after the import has gone.
     pub(crate) fn check_room(&self, state: &SourceState) -> CliResult {
-        let backlog_bytes = state.missing_backlog_bytes;
-        // Redis also counts the headers of the backlog's blocks.
-        let needed_bytes = (backlog_bytes + CONNECTIONS_BYTES).saturating_add(backlog_bytes / 64);
+        // The peak shows only one of the two further copies that Redis holds while it overwrites a large value.
+        let bursts_bytes = state.memory.burst_bytes.saturating_mul(2);
+        let headroom_bytes = bursts_bytes.clamp(HEADROOM_BYTES_MIN, HEADROOM_BYTES_MAX);
+        let needed_bytes = match state.missing_backlog_bytes {
+            0 => CONNECTIONS_BYTES,
+            // Redis also counts the headers of the backlog's blocks.
+            bytes => CONNECTIONS_BYTES + bytes + bytes / 64 + headroom_bytes,
+        };
         let room_bytes = state.memory.room_bytes();
         if needed_bytes <= room_bytes {
             return Ok(());
         }
         Err(CliError::Failed(format!(
-            "the source {} needs {} for the import's connections and a replication backlog, and has {} left below its maxmemory. It would evict keys or refuse writes, so nothing was changed; \
+            "the source {} needs {} for the import's connections, a replication backlog and the requests of its clients, and has {} left below its maxmemory. It could evict keys or refuse writes, so nothing was changed; \
              raise its maxmemory or lower its repl-backlog-size, or add --allow-source-evictions if it is a cache",
             self.address,
             size(needed_bytes),
