@@ -105,14 +105,16 @@ pub enum SecretError {
 }
 
 impl Secret {
-    /// Creates a secret from its text. Empty lines, and blanks and byte order marks around each line, are ignored.
+    /// Creates a secret from its text. Empty lines, comments, and blanks and byte order marks around each line are ignored.
     ///
     /// # Errors
     /// When it is empty, or a line has less than [`SECRET_BYTES_MIN`] bytes.
     pub fn new(text: &str) -> Result<Self, SecretError> {
         let is_blank = |it: char| it.is_whitespace() || it == '\u{feff}';
-        let lines = text.lines().map(|line| line.trim_matches(is_blank).as_bytes());
-        let lines = lines.filter(|line| !line.is_empty());
+        // A comment could be guessed. A generated secret may begin with `#` too, but has no blank.
+        let is_comment = |line: &str| line.starts_with('#') && line.contains(is_blank);
+        let lines = text.lines().map(|line| line.trim_matches(is_blank));
+        let lines = lines.filter(|line| !line.is_empty() && !is_comment(line)).map(str::as_bytes);
         let keys: Vec<_> =
             lines.map(|line| SecretKey { text: line.into(), key: line.into() }).collect();
         if keys.is_empty() || keys.iter().any(|it| it.text.len() < SECRET_BYTES_MIN) {

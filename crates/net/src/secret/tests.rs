@@ -128,6 +128,12 @@ fn a_byte_order_mark_is_ignored_on_each_line() {
 }
 
 #[test]
+fn a_comment_is_no_secret() {
+    assert_eq!(secret(&format!("# rotated in January\n{TEXT}\n#the old one")), secret(TEXT));
+    assert!(secret("#0123456789abcdef").is(b"#0123456789abcdef"));
+}
+
+#[test]
 fn a_file_that_every_user_can_read_is_noticed() {
     let path = std::env::temp_dir().join(format!("annulet-secret-{}", std::process::id()));
     std::fs::write(&path, TEXT).expect("written");
