@@ -105,6 +105,9 @@ def append_only_faults(setup):
     (setup.folder / "appendonly.aof").unlink()
     shutil.copy(base, setup.folder / "dump.rdb")
     setup.run("restore", "dump.rdb", "--flush", fails_with=["only a part of an append-only directory"])
+    base.write_bytes(b"")
+    setup.run("restore", directory, "--flush", fails_with=[f"{base}: it is empty"])
+    shutil.copy(setup.folder / "dump.rdb", base)
     with (directory / "appendonly.aof.manifest").open("a") as manifest:
         manifest.write("file next seq 99 type i\n")
     setup.run("restore", directory, "--flush", fails_with=["cannot open", "next"])

@@ -25,6 +25,8 @@ pub(crate) const DEFAULT_PATH: &str = "/etc/annulet/annulet.toml";
 const ETCD_MEMBERS: usize = 3;
 /// The default of `backup_keep`.
 const BACKUPS_KEPT: usize = 3;
+/// The longest `backup_interval`, in seconds. It is less than a month, because `30M` means months.
+const BACKUP_INTERVAL_S_MAX: u64 = 30 * 86_400;
 /// The settings that `annulet server` derives from the hosts and the ports.
 const DERIVED_SETTINGS: &str = "listen bind announce id namenode etcd etcd_ca_cert_file etcd_cert_file etcd_user etcd_password_file \
     kubernetes_store sentinel_listen dashboard_listen metrics_listen";
@@ -220,10 +222,11 @@ impl OwnSettings<'_> {
             None => return Err(source.error("backup_dir", "backups also need backup_interval")),
         };
         let interval = interval.as_str().and_then(|it| humantime::parse_duration(it).ok());
-        let interval_s = interval.map(|it| it.as_secs()).filter(|it| *it > 0).ok_or_else(|| {
+        let is_valid = |seconds: &u64| (1..=BACKUP_INTERVAL_S_MAX).contains(seconds);
+        let interval_s = interval.map(|it| it.as_secs()).filter(is_valid).ok_or_else(|| {
             source.error(
                 "backup_interval",
-                "expected a time in quotes, such as \"30m\", \"6h\" or \"1d\"",
+                "expected a time of at most 30 days in quotes, such as \"30m\", \"6h\" or \"1d\"",
             )
         })?;
         Ok(Some(BackupSettings { interval_s, keep, directory, user }))
@@ -346,6 +349,7 @@ mod tests {
             ("hosts = ['a']\nmaxmemroy = '1gb'", "did you mean maxmemory?"),
             ("hosts = ['a']\nreplicas = 99", "replicas: argument must be between"),
             ("hosts = ['a']\nbackup_interval = 6", "backup_interval: expected a time"),
+            ("hosts = ['a']\nbackup_interval = '1M'", "backup_interval: expected a time"),
             ("hosts = ['a']\nbackup_dir = 'b'", "backups also need backup_interval"),
             ("hosts = ['a']\nbackup_interval = '1h'\nbackup_keep = 0", "backup_keep: invalid"),
             ("hosts = ['a']\npassword_file = 'p'", "cannot read /etc/a/p"),

@@ -38,6 +38,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 fn parse(text: &str) -> Result<Vec<Vec<u8>>, String> {
+    if !text.ends_with('\n') {
+        return Err("it ends within a line, so it may lack files".to_owned());
+    }
     let mut base = None;
     let mut increments = Vec::new();
     let mut last_seq = 0;
@@ -79,11 +82,12 @@ mod tests {
     #[test]
     fn a_manifest_that_redis_refuses_is_refused() {
         for text in [
-            "",
-            "file a seq 1",
-            "file ../a seq 1 type b",
-            "file a seq 1 type b\nfile b seq 2 type b",
-            "file a seq 2 type i\nfile b seq 1 type i",
+            "\n",
+            "file a seq 1 type b",
+            "file a seq 1\n",
+            "file ../a seq 1 type b\n",
+            "file a seq 1 type b\nfile b seq 2 type b\n",
+            "file a seq 2 type i\nfile b seq 1 type i\n",
         ] {
             assert!(parse(text).is_err(), "{text}");
         }

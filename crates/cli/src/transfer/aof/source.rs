@@ -67,9 +67,10 @@ impl RestoreSource {
                 opened.map_err(|error| CliError::Failed(format!("cannot open {name}: {error}")))?;
             files.push(CommandFile { name, file, range: 0..length });
         }
-        // A failed copy must not make --flush delete all keys.
-        if files.iter().all(|file| file.range.is_empty()) {
-            return Err(cannot_read(path.display(), "it is empty"));
+        // A failed copy must not pass for a server without keys. Redis never leaves an empty RDB file.
+        let is_empty = |file: &CommandFile| file.range.is_empty();
+        if is_empty(&files[0]) && (files[0].name.ends_with(".rdb") || files.iter().all(is_empty)) {
+            return Err(files[0].failed("it is empty"));
         }
         let has_aof_name = path.extension().is_some_and(|it| it == "aof");
         let is_aof = has_aof_name || !is_alone;
