@@ -59,7 +59,7 @@ pub(crate) struct SourceMemory {
     pub(crate) used_bytes: u64,
     /// Its `maxmemory`; 0 for no limit.
     limit_bytes: u64,
-    /// By how much its peak exceeds its present use.
+    /// What a large request takes: the distance to its peak, or the largest recent request buffer, which may still be allocated.
     burst_bytes: u64,
 }
 
@@ -70,7 +70,9 @@ impl SourceMemory {
         Self {
             used_bytes: total_bytes.saturating_sub(info_number(info, "mem_not_counted_for_evict")),
             limit_bytes: info_number(info, "maxmemory"),
-            burst_bytes: info_number(info, "used_memory_peak").saturating_sub(total_bytes),
+            burst_bytes: info_number(info, "used_memory_peak")
+                .saturating_sub(total_bytes)
+                .max(info_number(info, "client_recent_max_input_buffer")),
         }
     }
 
@@ -197,7 +199,7 @@ impl Source {
     /// Fails if an import would bring the source to its `maxmemory`. This cannot be left to a later check, because a new
     /// backlog stays and grows for `repl-backlog-ttl` after the import has gone.
     pub(crate) fn check_room(&self, state: &SourceState) -> CliResult {
-        // The peak shows only one of the two further copies that Redis holds while it overwrites a large value.
+        // Redis holds two further copies while it overwrites a large value.
         let bursts_bytes = state.memory.burst_bytes.saturating_mul(2);
         let headroom_bytes = bursts_bytes.clamp(HEADROOM_BYTES_MIN, HEADROOM_BYTES_MAX);
         let needed_bytes = match state.missing_backlog_bytes {
