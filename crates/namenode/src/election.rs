@@ -288,11 +288,10 @@ impl Candidate {
         stored: &[u8],
         command: String,
     ) -> Result<(), StoreError> {
-        let marked = self.secret.with_byte_order_mark();
-        let secrets = self.former_secret.iter().chain([&self.secret, &marked]);
+        let secrets = self.former_secret.iter().chain([&self.secret]);
         // A rotation may have ended while the service was unavailable.
         let others = [self.stored_fingerprint.clone(), NO_SECRET_FINGERPRINT.to_owned()];
-        let mut known = secrets.flat_map(|it| it.fingerprints(salt)).chain(others);
+        let mut known = secrets.flat_map(|it| it.recognized_fingerprints(salt)).chain(others);
         self.stored_fingerprint = known
             .find(|it| it.as_bytes() == stored)
             .ok_or(StoreError::OtherSecret { service: self.service, command })?;

@@ -62,6 +62,8 @@ struct SecretKey {
     text: Arc<[u8]>,
     /// The key of the proofs.
     key: Arc<[u8]>,
+    /// Whether the line is a comment, which proves nothing. It is kept for [`Secret::recognized_fingerprints`].
+    is_comment: bool,
 }
 
 impl fmt::Debug for Secret {
@@ -111,16 +113,18 @@ impl Secret {
     /// When it is empty, or a line has less than [`SECRET_BYTES_MIN`] bytes.
     pub fn new(text: &str) -> Result<Self, SecretError> {
         let is_blank = |it: char| it.is_whitespace() || it == '\u{feff}';
-        // A comment could be guessed. A generated secret may begin with `#` too, but has no blank.
-        let is_comment = |line: &str| line.starts_with('#') && line.contains(is_blank);
         let lines = text.lines().map(|line| line.trim_matches(is_blank));
-        let lines = lines.filter(|line| !line.is_empty() && !is_comment(line)).map(str::as_bytes);
-        let keys: Vec<_> =
-            lines.map(|line| SecretKey { text: line.into(), key: line.into() }).collect();
-        if keys.is_empty() || keys.iter().any(|it| it.text.len() < SECRET_BYTES_MIN) {
-            return Err(SecretError::Short);
+        let keys = lines.filter(|line| !line.is_empty()).map(|line| SecretKey {
+            text: line.as_bytes().into(),
+            key: line.as_bytes().into(),
+            // A comment could be guessed. A generated secret may begin with `#` too, but has no blank.
+            is_comment: line.starts_with('#') && line.contains(is_blank),
+        });
+        let secret = Self(Arc::new(Mutex::new(keys.collect())));
+        match secret.keys().iter().map(|it| it.text.len()).min() {
+            Some(SECRET_BYTES_MIN..) => Ok(secret),
+            _ => Err(SecretError::Short),
         }
-        Ok(Self(Arc::new(Mutex::new(keys))))
     }
 
     /// Derives a secret from a client password, as earlier releases did. It only serves to recognize their stores. Takes some 10 ms.
@@ -142,16 +146,8 @@ impl Secret {
         Self(Arc::new(Mutex::new(vec![SecretKey {
             text: password.as_bytes().into(),
             key: key.as_slice().into(),
+            is_comment: false,
         }])))
-    }
-
-    /// Returns this secret as earlier releases read it from a file with a byte order mark. It only serves to recognize their stores.
-    pub fn with_byte_order_mark(&self) -> Self {
-        let marked = |it: SecretKey| SecretKey {
-            key: ["\u{feff}".as_bytes(), &it.key].concat().into(),
-            ..it
-        };
-        Self(Arc::new(Mutex::new(self.keys().into_iter().map(marked).collect())))
     }
 
     /// Reads a secret from a file. A thread reads a regular file again every second, until the last clone is dropped.
@@ -192,8 +188,22 @@ impl Secret {
         self.keys().iter().map(|it| it.fingerprint(salt)).collect()
     }
 
-    /// Returns the lines: at least one.
+    /// Returns the [fingerprints](Self::fingerprints), and those that earlier releases may have stored for the same text.
+    /// Those releases took a comment for a secret, and a byte order mark for a part of the secret.
+    pub fn recognized_fingerprints(&self, salt: &str) -> Vec<String> {
+        let with_and_without_mark = |line: SecretKey| {
+            let key = ["\u{feff}".as_bytes(), &line.key].concat().into();
+            [line.fingerprint(salt), SecretKey { key, ..line }.fingerprint(salt)]
+        };
+        self.lines().into_iter().flat_map(with_and_without_mark).collect()
+    }
+
+    /// Returns the lines that are not comments: at least one.
     fn keys(&self) -> Vec<SecretKey> {
+        self.lines().into_iter().filter(|line| !line.is_comment).collect()
+    }
+
+    fn lines(&self) -> Vec<SecretKey> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -201,7 +211,7 @@ impl Secret {
 fn reload_on_change(secret: &Secret, path: &Path) -> Result<(), SecretError> {
     let new = Secret::read(path)?;
     if new != *secret {
-        *secret.0.lock().unwrap_or_else(PoisonError::into_inner) = new.keys();
+        *secret.0.lock().unwrap_or_else(PoisonError::into_inner) = new.lines();
         tracing::info!(lines = new.keys().len(), "reloaded the cluster secret");
     }
     Ok(())

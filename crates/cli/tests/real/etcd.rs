@@ -508,16 +508,21 @@ fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
 }
 
 #[test]
-fn a_store_without_a_secret_or_with_a_byte_order_mark_in_its_secret_opens() {
-    // In Base64: "/annulet/secret-fingerprint", "none", and the fingerprint of the secret below with its mark.
+fn a_store_opens_that_had_no_secret_or_a_byte_order_mark_or_a_comment_as_its_secret() {
+    // In Base64: "/annulet/secret-fingerprint", "none", and the fingerprints of the first line of two files below.
     let key = "L2FubnVsZXQvc2VjcmV0LWZpbmdlcnByaW50";
     let marked =
         "OWNmZmIzZmU4YzVkMWZmNmE4NDg5ODQ4ZDBjYWRlNzE0OTdiZmM5YzkyY2EwMmQ2Yzg3M2Q1ODhkMjQyNzk2YQ==";
-    for former in ["bm9uZQ==", marked] {
+    let comment =
+        "YmNlNjlmNWJjOGUzMGJjYzU2YzdmYzA5NTFlZDJlY2FjNDZhNWEwMGM0MTM1ZWJlNzllZTRkOGUzZGQ5NmQwZA==";
+    for (former, text) in [
+        ("bm9uZQ==", "saved by an editor"),
+        (marked, "\u{feff}saved by an editor"),
+        (comment, "# the cluster secret\nsaved by an editor"),
+    ] {
         let mut cluster = EtcdCluster::start_etcd(1, &[]);
         cluster.post("kv/put", &json!({ "key": key, "value": former }));
-        let secret = cluster.directory.path().join("secret");
-        std::fs::write(secret, "\u{feff}saved by an editor").expect("a file");
+        std::fs::write(cluster.directory.path().join("secret"), text).expect("a file");
         cluster.start_namenode(cluster.namenodes[0], &["--secret-file", "secret"]);
         wait::until("the fingerprint is replaced", ELECTION_TIMEOUT, || {
             cluster.post("kv/range", &json!({ "key": key }))["kvs"][0]["value"] != former
