@@ -7,6 +7,7 @@ use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -17,7 +18,7 @@ use tempfile::TempDir;
 use crate::support::cluster::text;
 use crate::support::ports::PortRange;
 use crate::support::process::{self, Process};
-use crate::support::{Client, Value, etcd, wait};
+use crate::support::{Client, Value, etcd, tls, wait};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const SURVIVES: &str = "survives the loss of any one machine";
@@ -172,7 +173,10 @@ impl Machines {
     }
 
     fn client(&self, machine: u8) -> Client {
-        let mut client = Client::connect_to(SocketAddr::from(([127, 0, 0, machine], self.port())));
+        let ca = CertificateDer::from_pem_file(self.path("annulet-cluster/ca.crt"));
+        let tls = ca.ok().map(|ca| Arc::new(tls::trusting(ca).with_no_client_auth()));
+        let address = SocketAddr::from(([127, 0, 0, machine], self.port()));
+        let mut client = Client::connect_to_with(address, tls);
         let password = fs::read_to_string(self.path("annulet-cluster/password")).expect("a file");
         assert_eq!(client.call(&["AUTH", password.trim()]), Value::ok());
         client
@@ -351,7 +355,8 @@ fn no_slot_waits_for_a_machine_that_was_stopped_and_replaced() {
 
 #[test]
 fn another_machine_continues_the_backups_and_an_unfinished_one_never_counts() {
-    let mut cluster = Machines::init(&[2, 3, 4], &["--no-tls"]);
+    // The tests' client checks the certificate for this name.
+    let mut cluster = Machines::init(&[2, 3, 4], &["--name", "127.0.0.1"]);
     let settings = "backup_interval = '2s'\nbackup_keep = 2\nbackup_user = 'saver'\nbackup_password_file = 'saver'";
     cluster.edit("# backup_interval = \"6h\"", settings);
     fs::write(cluster.path("annulet-cluster/saver"), "its password\n").unwrap();
@@ -406,6 +411,7 @@ fn another_machine_continues_the_backups_and_an_unfinished_one_never_counts() {
 #[test]
 fn a_password_file_may_come_from_any_editor_and_a_renewal_changes_the_serial_number() {
     let mut cluster = Machines::init(&[2], &[]);
+    cluster.edit("# backup_interval", "backup_interval");
     let utf16 = |text: &str| {
         Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes))
     };
@@ -425,6 +431,7 @@ fn a_password_file_may_come_from_any_editor_and_a_renewal_changes_the_serial_num
     assert_ne!(certificate(), serial_number);
     cluster.start(2);
     cluster.succeed(&["status", "--wait", "--members", "1"]);
+    cluster.wait_for_status(&["the last backup is 127.0.0.2:"]);
     fs::write(cluster.path("annulet-cluster/password"), "one\ntwo\n").unwrap();
     assert_fails(&mut cluster.command(&["backup", "empty.rdb"]), "it has several lines");
 }

@@ -172,7 +172,12 @@ impl Client {
 
     /// Connects to any address.
     pub(crate) fn connect_to(address: SocketAddr) -> Self {
-        let client = TcpStream::connect(address).and_then(|it| Self::over(it, None));
+        Self::connect_to_with(address, None)
+    }
+
+    /// Connects to any address with this configuration of TLS, or without TLS.
+    pub(crate) fn connect_to_with(address: SocketAddr, tls: Option<Arc<ClientConfig>>) -> Self {
+        let client = TcpStream::connect(address).and_then(|it| Self::over(it, tls));
         client.unwrap_or_else(|error| panic!("connecting to {address}: {error}"))
     }
 

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 
 use super::cluster::Variable;
 
@@ -55,18 +56,23 @@ impl CertificateAuthority {
 
     /// Returns the configuration of a client that trusts this CA, and presents the certificate with this name.
     pub(crate) fn client_config(&self, name: Option<&str>) -> Arc<ClientConfig> {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.issuer.der().clone()).expect("a CA");
-        let builder = ClientConfig::builder_with_provider(annulet_net::tls::crypto_provider())
-            .with_safe_default_protocol_versions()
-            .expect("versions")
-            .with_root_certificates(roots);
+        let builder = trusting(self.issuer.der().clone());
         let Some(name) = name else { return Arc::new(builder.with_no_client_auth()) };
         let path = |extension| self.directory.join(format!("{name}.{extension}"));
         let certificate = CertificateDer::from_pem_file(path("crt")).expect("a certificate");
         let key = PrivateKeyDer::from_pem_file(path("key")).expect("a key");
         Arc::new(builder.with_client_auth_cert(vec![certificate], key).expect("a pair"))
     }
+}
+
+/// Begins the configuration of a client that trusts this CA.
+pub(crate) fn trusting(ca: CertificateDer<'_>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let mut roots = RootCertStore::empty();
+    roots.add(ca).expect("a CA");
+    ClientConfig::builder_with_provider(annulet_net::tls::crypto_provider())
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_root_certificates(roots)
 }
 
 /// Sets how the tests' client connects to `ports`; `None`: without TLS.
