@@ -1,6 +1,7 @@
 """The scenarios of scripts/checks/rdb in which an import must not harm its source."""
 import random
 import signal
+import socket
 
 from ..processes import free_port
 from .check import watch
@@ -37,12 +38,24 @@ def full_source(setup):
     source.query("SET", "a", 1)
     setup.run("import", source.url, fails_with=["repl-backlog-size", "--allow-source-evictions"])
     setup.run("import", source.url, "--check", fails_with=["MONITOR could make it evict"])
-    # The backlog would fit, but would take the room that a large request needs: one of 1 MB, or one that the source has seen.
-    for value_mib, room_mib in [(0, 2), (8, 14)]:
-        source.query("CONFIG", "SET", "maxmemory", 0, "repl-backlog-size", "1mb")
-        source.pipeline([["SET", "a", bytes(value_mib << 20)], ["SET", "a", 1]])
-        source.query("CONFIG", "SET", "maxmemory", int(source.info()["used_memory"]) + (room_mib << 20))
+    idle_bytes = int(source.info()["used_memory"])
+
+    def expect_refusal(room_mib):
+        source.query("CONFIG", "SET", "maxmemory", idle_bytes + (room_mib << 20))
         setup.run("import", source.url, "--once", fails_with=["the requests of its clients"])
+        source.query("CONFIG", "SET", "maxmemory", 0)
+
+    # The backlog would fit, but would take the room of a large request: one of 1 MB, one that is arriving, or one like the peak.
+    source.query("CONFIG", "SET", "repl-backlog-size", "1mb")
+    expect_refusal(2)
+    with socket.create_connection(("127.0.0.1", source.port)) as writer:
+        writer.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$%d\r\n" % (8 << 20) + bytes(8 << 20))
+        until("the request has arrived", lambda: int(source.info()["client_recent_max_input_buffer"]) >= 8 << 20)
+        expect_refusal(24)
+    source.pipeline([["SETRANGE", "b", 24 << 20, "x"], ["DEL", "b"]])
+    expect_refusal(40)
+    until("the value is freed", lambda: int(source.info()["used_memory"]) < idle_bytes + (2 << 20))
+    source.query("CONFIG", "SET", "maxmemory", "20mb")
     expect(source.info()["repl_backlog_active"], "0")
     setup.run("import", source.url, "--once", "--allow-source-evictions")
     # The backlog exists now, so another import needs room only for its connections.
