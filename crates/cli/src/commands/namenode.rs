@@ -44,11 +44,12 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     announce(&banner);
     let schedule = args.backups.as_deref().map(BackupSchedule::parse).transpose();
     let schedule = schedule.map_err(|error| cannot_start(&error))?;
-    let annulet = std::env::current_exe().map_err(|error| cannot_start(&error))?;
+    let annulet = schedule.as_ref().map(|_| std::env::current_exe()).transpose();
+    let annulet = annulet.map_err(|error| cannot_start(&error))?;
     let observer = namenode.observer();
     let backups = async {
-        match schedule {
-            Some(schedule) => schedule.run(observer, annulet).await,
+        match schedule.zip(annulet) {
+            Some((schedule, annulet)) => schedule.run(observer, annulet).await,
             None => std::future::pending().await,
         }
     };
