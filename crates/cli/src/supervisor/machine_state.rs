@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest answer, in bytes.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
-/// How the problem of a machine begins whose etcd runs, but does not serve.
+/// The beginning of the message that a machine reports while its etcd runs but does not serve.
 pub(crate) const ETCD_WAITS: &str = "etcd has started, and waits";
 
 /// What a machine has on its disk.

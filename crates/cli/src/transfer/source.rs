@@ -59,7 +59,7 @@ pub(crate) struct SourceMemory {
     pub(crate) used_bytes: u64,
     /// Its `maxmemory`; 0 for no limit.
     limit_bytes: u64,
-    /// What a large request takes: the distance to its peak, or the largest recent request buffer, which may still be allocated.
+    /// An estimate for one large request: the peak minus the present use, or the largest recent request buffer if that is more.
     burst_bytes: u64,
 }
 

@@ -39,7 +39,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<PathBuf>, String> {
 
 fn parse(text: &str) -> Result<Vec<Vec<u8>>, String> {
     if !text.ends_with('\n') {
-        return Err("it ends within a line, so it may lack files".to_owned());
+        return Err("it ends within a line, so it may lack files; copy it again, or add the line end if it lists all files".to_owned());
     }
     let mut base = None;
     let mut increments = Vec::new();

@@ -70,7 +70,8 @@ impl RestoreSource {
         // A failed copy must not pass for a server without keys. Redis never leaves an empty RDB file.
         let is_empty = |file: &CommandFile| file.range.is_empty();
         if is_empty(&files[0]) && (files[0].name.ends_with(".rdb") || files.iter().all(is_empty)) {
-            return Err(files[0].failed("it is empty"));
+            return Err(files[0]
+                .failed("it is empty; copy it again, or leave it out if its server has no keys"));
         }
         let has_aof_name = path.extension().is_some_and(|it| it == "aof");
         let is_aof = has_aof_name || !is_alone;
