@@ -1,10 +1,10 @@
 //! The queues of requests that are blocked on keys of this node, such as BLPOP.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Weak};
 
 use annulet_commands::Spec;
 use annulet_net::clock;
@@ -17,8 +17,26 @@ use tokio::sync::Notify;
 
 use crate::durability::dedup::DedupRequest;
 use crate::gated::Gated;
-use crate::state::stats::Completion;
+use crate::state::stats::{CallReport, Completion};
 use crate::util::notify::Cancellation;
+
+/// A reply of at least this many bytes is shared among the readers that get the same one.
+pub(crate) const SHARED_REPLY_BYTES_MIN: usize = 1024;
+/// A reply is compared with this many earlier ones. Readers of one entry can differ in their protocol version and their options.
+const RECENT_REPLIES_MAX: usize = 8;
+
+/// The reply to a blocking command, which other readers may share.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SharedCompletion {
+    pub(crate) reply: Arc<Vec<u8>>,
+    pub(crate) report: CallReport,
+}
+
+impl From<Completion> for SharedCompletion {
+    fn from(Completion { reply, report }: Completion) -> Self {
+        Self { reply: Arc::new(reply.into()), report }
+    }
+}
 
 /// A key with its database.
 pub(crate) type DbKey = (Db, Vec<u8>);
@@ -45,8 +63,6 @@ pub(crate) struct BlockedRequest {
     pub(crate) tracker_id: u64,
     /// The topology version by which another node has chosen this one as the owner, or [`crate::state::slots::fence::NOT_FORWARDED`].
     pub(crate) routed_by: u64,
-    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
-    pub(crate) reply_credit: u32,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
     /// The lease of the link on which the request was forwarded. It is `None` for a client of this node.
@@ -85,9 +101,6 @@ pub(crate) struct Waiter {
     pub(crate) state: Mutex<WaiterState>,
     /// Wakes the request's task: the state has changed, or the slot was unavailable when the request should have been served.
     pub(crate) wake: Notify,
-    /// Whether the request was not tried for an element, because an earlier request lacked credit for it.
-    /// No other data depends on it, so relaxed accesses suffice.
-    pub(crate) was_skipped: AtomicBool,
 }
 
 /// How far a blocked request is.
@@ -96,10 +109,8 @@ pub(crate) enum WaiterState {
     Waiting,
     /// It is too slow for that: its own task offloads it, and later requests wait meanwhile.
     Offloaded,
-    /// Its element has come, but the reply needs a credit of this many bytes.
-    NeedsCredit(u32),
     /// It has run.
-    Served(Gated<Completion>),
+    Served(Gated<SharedCompletion>),
     /// Its task has ended.
     Ended,
 }
@@ -126,7 +137,11 @@ impl BlockedRequest {
 
 /// All requests that are blocked on this node.
 #[derive(Default)]
-pub(crate) struct BlockedClients(Mutex<BlockedQueues>);
+pub(crate) struct BlockedClients {
+    table: Mutex<BlockedQueues>,
+    /// The latest replies that may be shared, the newest first.
+    recent_replies: Mutex<VecDeque<Weak<Vec<u8>>>>,
+}
 
 #[derive(Default)]
 struct BlockedQueues {
@@ -145,7 +160,7 @@ struct BlockedQueues {
 /// would wait for its read from disk.
 impl ResidentKeys for BlockedClients {
     fn contains(&self, db: Db, key: &[u8]) -> bool {
-        let table = self.0.lock();
+        let table = self.table.lock();
         if !table.slots.contains_key(&db.slot_of(key)) {
             return false;
         }
@@ -155,14 +170,27 @@ impl ResidentKeys for BlockedClients {
 }
 
 impl BlockedClients {
+    /// Returns a reply in which the readers of the same stream entry share one copy of that entry.
+    pub(crate) fn share(&self, spec: &Spec, mut done: SharedCompletion) -> SharedCompletion {
+        if !spec.is_write() && done.reply.len() >= SHARED_REPLY_BYTES_MIN {
+            let mut recent = self.recent_replies.lock();
+            match recent.iter().filter_map(Weak::upgrade).find(|it| *it == done.reply) {
+                Some(equal) => done.reply = equal,
+                None => recent.push_front(Arc::downgrade(&done.reply)),
+            }
+            recent.truncate(RECENT_REPLIES_MAX);
+        }
+        done
+    }
+
     /// Returns the fair lock that orders the requests which have found a slot unavailable.
     pub(crate) fn arrivals(&self, slot: Slot) -> Arc<tokio::sync::Mutex<()>> {
-        Arc::clone(self.0.lock().arrivals.entry(slot).or_default())
+        Arc::clone(self.table.lock().arrivals.entry(slot).or_default())
     }
 
     /// Adds a request to the queues of all its keys. Its slot must be locked.
     pub(crate) fn insert(&self, waiter: &Arc<Waiter>) {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         *table.slots.entry(waiter.slot).or_default() += 1;
         for key in waiter.request.keys() {
             table.queues.entry(key).or_default().insert(waiter.request.since, Arc::clone(waiter));
@@ -174,7 +202,7 @@ impl BlockedClients {
 
     /// Removes a request.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let since = &waiter.request.since;
         for key in waiter.request.keys() {
             let Some(queue) = table.queues.get_mut(&key) else { continue };
@@ -197,39 +225,39 @@ impl BlockedClients {
 
     /// Notes that a request of the slot is offloaded: no other is served until [`end_offload`](Self::end_offload).
     pub(crate) fn begin_offload(&self, slot: Slot) {
-        self.0.lock().ready_keys.entry(slot).or_default();
+        self.table.lock().ready_keys.entry(slot).or_default();
     }
 
     /// Keeps a key for later and returns true, if a request of its slot is offloaded.
     pub(crate) fn defer(&self, key: &DbKey) -> bool {
         let slot = key.0.slot_of(&key.1);
-        self.0.lock().ready_keys.get_mut(&slot).map(|keys| keys.insert(key.clone())).is_some()
+        self.table.lock().ready_keys.get_mut(&slot).map(|keys| keys.insert(key.clone())).is_some()
     }
 
     /// Returns the keys that were [deferred](Self::defer), in order.
     pub(crate) fn end_offload(&self, slot: Slot) -> IndexSet<DbKey> {
-        self.0.lock().ready_keys.remove(&slot).unwrap_or_default()
+        self.table.lock().ready_keys.remove(&slot).unwrap_or_default()
     }
 
     /// Returns whether a request is blocked in the slot.
     pub(crate) fn has(&self, slot: Slot) -> bool {
-        self.0.lock().slots.contains_key(&slot)
+        self.table.lock().slots.contains_key(&slot)
     }
 
     /// Returns the number of keys on which requests are blocked.
     pub(crate) fn key_count(&self) -> usize {
-        self.0.lock().queues.len()
+        self.table.lock().queues.len()
     }
 
     /// Returns those changed keys on which requests are blocked.
     pub(crate) fn awaited(&self, changes: Vec<KeyChange>) -> Vec<DbKey> {
         let keys = changes.into_iter().map(|it| (it.db, it.key.into_vec()));
-        keys.filter(|key| self.0.lock().queues.contains_key(key)).collect()
+        keys.filter(|key| self.table.lock().queues.contains_key(key)).collect()
     }
 
     /// Returns the request on a key that arrived next after `last`.
     pub(crate) fn next(&self, key: &DbKey, last: Option<ArrivalOrder>) -> Option<Arc<Waiter>> {
-        let table = self.0.lock();
+        let table = self.table.lock();
         let from = last.map_or(Unbounded, Excluded);
         table.queues.get(key)?.range((from, Unbounded)).next().map(|(_, waiter)| Arc::clone(waiter))
     }

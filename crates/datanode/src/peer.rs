@@ -42,6 +42,7 @@ pub(crate) use self::link::error::ConnectError;
 pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange, long_poll};
 pub(crate) use self::link::expiry::POP_LEASE_END_MS;
 pub(crate) use self::link::handler::{LinkResponse, ResponseHandler};
+pub(crate) use self::link::large_answer::LargeAnswer;
 pub(crate) use self::link::reachability::retry as retry_unreachable;
 pub(crate) use self::link::{connect, reachability, wire};
 pub(crate) use self::requests::probe::has_staying_peer;

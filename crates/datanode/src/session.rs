@@ -23,7 +23,7 @@
 //!   `-INDETERMINATE`.
 //! - A reply that a failover could undo is [held](connection::held_replies) until that is no longer possible.
 //! - A client may close its connection without reading its replies, and its writes still run. Once the client is known to be
-//!   gone, its requests end at the first one that [may pop](annulet_commands::Spec::may_pop) or that has to wait for its slot or for credit.
+//!   gone, its requests end at the first one that [may pop](annulet_commands::Spec::may_pop) or that has to wait for its slot or for room.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod accept;
@@ -172,7 +172,6 @@ impl ConnectionLoop {
             // This comes first, so that buffers which return to the worker do not count as this client's memory.
             self.connection.shared.return_spare_buffers();
             self.measure();
-            self.connection.shared.return_used_credit();
             if self.connection.record.is_evicted() {
                 return self.close_evicted().await;
             }
@@ -189,8 +188,6 @@ impl ConnectionLoop {
                 && !self.connection.session.closing
             {
                 let delay_ms = self.connection.shared.node.settings.initial.auth_failure_delay_ms;
-                // Other connections must not queue behind this one meanwhile.
-                self.connection.shared.release_reservation();
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
@@ -202,7 +199,7 @@ impl ConnectionLoop {
             }
             if ending
                 && self.is_reset
-                && !self.connection.has_written
+                && !self.connection.shared.has_written.get()
                 && !self.connection.shared.barrier.is_running.get()
             {
                 // Only reads are left.
@@ -247,7 +244,8 @@ impl ConnectionLoop {
     /// stuck in the output buffer, because backpressure may then have left any number of old requests in the input.
     fn has_writes_left(&self) -> bool {
         self.connection.socket.unsent_bytes() == 0
-            && (self.connection.has_written || !self.connection.socket.input.is_empty())
+            && (self.connection.shared.has_written.get()
+                || !self.connection.socket.input.is_empty())
     }
 
     /// Returns whether a connection that starts no more requests may close now: it has sent all replies and all pub/sub messages, and it
@@ -276,7 +274,6 @@ impl ConnectionLoop {
 
     /// Closes the connection after its last reply has been sent.
     async fn finish(&mut self) {
-        self.connection.shared.release_reservation();
         self.discard_input();
         match self.connection.record.lingers() {
             true => Box::pin(self.connection.socket.linger()).await,
@@ -377,12 +374,6 @@ impl ConnectionLoop {
         {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
-        // This comes after the check for a wake-up, so a reply has been measured before its reservation ends.
-        if self.connection.shared.uses_reservation()
-            && self.connection.poll_reservation(cx).is_ready()
-        {
-            return Poll::Ready(Ok(IoOutcome::Progress));
-        }
         if self.connection.shared.held_count.get() > 0
             && self.connection.shared.poll_held(cx).is_ready()
         {
@@ -468,8 +459,10 @@ impl ConnectionLoop {
             + self.dispatcher.memory_bytes(&self.connection);
         let unsent_bytes = self.connection.socket.unsent_bytes();
         let replies = self.connection.shared.replies.borrow();
-        self.connection.has_written &=
-            unsent_bytes > 0 || !replies.is_empty() || self.dispatcher.transaction.is_open();
+        let has_written = &self.connection.shared.has_written;
+        has_written.update(|it| {
+            it && (unsent_bytes > 0 || !replies.is_empty() || self.dispatcher.transaction.is_open())
+        });
         let reply_bytes =
             output_bytes + replies.memory_bytes() + self.connection.shared.held_bytes();
         let mut usage = BufferUsage {
@@ -480,7 +473,7 @@ impl ConnectionLoop {
             unsent_bytes,
             progress: 0,
             awaits_client: unsent_bytes > 0,
-            answers_writes: self.connection.has_written,
+            answers_writes: has_written.get(),
         };
         if bytes >= SMALL_REQUEST_BYTES {
             self.measure_large_request(&mut usage);

@@ -27,19 +27,19 @@ thread_local! {
     static RAN: RefCell<Vec<ExecutedCommand>> = const { RefCell::new(Vec::new()) };
     static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
     static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
-    static HAS_SMALL_CREDITS: Cell<bool> = const { Cell::new(false) };
+    static HAS_SMALL_WINDOWS: Cell<bool> = const { Cell::new(false) };
     /// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
     static STALE_OFFSETS: RefCell<BTreeMap<u32, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Gives every fourth client a credit of a few bytes. The simulator's replies are small, and its faults have to meet declined commands too.
-pub fn use_small_credits() {
-    HAS_SMALL_CREDITS.set(true);
+/// Gives every fourth client a window of a few bytes. The simulator's replies are small, and its faults have to meet parked replies too.
+pub fn use_small_windows() {
+    HAS_SMALL_WINDOWS.set(true);
 }
 
-/// Returns the credit of a client that would normally get `bytes`. It is lower if the client has a [small credit](use_small_credits).
-pub(crate) fn limit_credit(client_id: u64, bytes: usize) -> usize {
-    if HAS_SMALL_CREDITS.get() && client_id.is_multiple_of(4) { bytes.min(8) } else { bytes }
+/// Returns the window of a client that would normally get `bytes`. It is lower if the client has a [small window](use_small_windows).
+pub(crate) fn limit_window(client_id: u64, bytes: usize) -> usize {
+    if HAS_SMALL_WINDOWS.get() && client_id.is_multiple_of(4) { bytes.min(8) } else { bytes }
 }
 
 /// A command that a node let run on one of its slots.

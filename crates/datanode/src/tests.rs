@@ -4,6 +4,7 @@
 mod fragments;
 mod handshake;
 mod key_counts;
+mod large_replies;
 mod large_requests;
 mod late_requests;
 pub(crate) mod member;
@@ -11,7 +12,6 @@ mod memory;
 mod offload;
 mod reachability;
 pub(crate) mod recorded_frames;
-mod reply_credit;
 mod scripts;
 mod spill;
 mod transactions;
@@ -328,12 +328,12 @@ fn forward_within(budget_ms: u64, id: u64, requests: &[&[u8]]) -> Vec<u8> {
 
 /// A frame whose sender has this version of the topology.
 fn forward_routed_by(topology: u64, budget_ms: u64, id: u64, requests: &[&[u8]]) -> Vec<u8> {
-    forward_with_credit(u32::MAX, topology, budget_ms, id, requests)
+    forward_with_window(u32::MAX, topology, budget_ms, id, requests)
 }
 
-/// A frame whose writes may have replies of this many bytes.
-fn forward_with_credit(
-    reply_credit: u32,
+/// A frame with a window of this many bytes.
+fn forward_with_window(
+    window_bytes: u32,
     topology: u64,
     budget_ms: u64,
     id: u64,
@@ -341,7 +341,8 @@ fn forward_with_credit(
 ) -> Vec<u8> {
     let mut bytes = bytes::BytesMut::new();
     let frame = ForwardRequest {
-        reply_credit,
+        window_bytes,
+        priority: (crate::state::clients::reply_room::ReplyPriority::Early, 0),
         id,
         db: annulet_store::Db::default(),
         version: annulet_resp::Version::Resp2,

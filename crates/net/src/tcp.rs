@@ -17,8 +17,7 @@ pub(crate) use self::system::try_write;
 pub use self::system::{DetachedTcpStream, TcpStream, tune};
 #[cfg(feature = "server")]
 pub use self::system::{
-    ReservedPort, TcpListener, all_sent, descriptor, is_loopback, is_read_closed, limit_unsent,
-    reserve,
+    ReservedPort, TcpListener, all_sent, descriptor, is_loopback, limit_unsent, reserve,
 };
 
 use std::io;

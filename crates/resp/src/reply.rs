@@ -36,10 +36,6 @@ pub struct Reply<'a> {
     slack_end: usize,
     /// Whether [`Reply::check_room`] has failed at the limit.
     has_overflowed: bool,
-    /// The length of `out` and of the attached values at which the reply has used up its [credit](Reply::set_credit).
-    credit_end: usize,
-    /// By how many bytes the reply would have exceeded its credit, or 0.
-    missing_credit: usize,
 }
 
 impl<'a> Reply<'a> {
@@ -53,8 +49,6 @@ impl<'a> Reply<'a> {
             end,
             slack_end: end + SLACK_BYTES,
             has_overflowed: false,
-            credit_end: usize::MAX,
-            missing_credit: 0,
         }
     }
 
@@ -72,8 +66,6 @@ impl<'a> Reply<'a> {
             end,
             slack_end: end + SLACK_BYTES,
             has_overflowed: false,
-            credit_end: usize::MAX,
-            missing_credit: 0,
         }
     }
 
@@ -83,40 +75,18 @@ impl<'a> Reply<'a> {
         self.slack_end = self.slack_end.min(self.end + SLACK_BYTES.min(bytes / 2));
     }
 
-    /// Sets how many more bytes the caller can take now. Unlike the limit, the credit never leaves out a string. It applies only to the
-    /// commands that [check it](Self::check_room).
-    #[inline]
-    pub fn set_credit(&mut self, bytes: usize) {
-        self.credit_end = self.output_bytes().saturating_add(bytes);
-    }
-
-    /// Checks that the reply keeps its limit and its credit with `more_bytes` added. A command whose reply may be large calls this
+    /// Checks that the reply keeps its limit with `more_bytes` added. A command whose reply may be large calls this
     /// before it changes anything: afterwards the reply is not refused.
     ///
     /// # Errors
-    /// [`reply_too_large`], or the error of [`check_credit`](Self::check_credit). The caller has to [truncate](Self::truncate) the reply.
+    /// [`reply_too_large`]. The caller has to [truncate](Self::truncate) the reply.
     #[inline]
     pub fn check_room(&mut self, more_bytes: usize) -> Result<(), Error> {
         if self.output_bytes() + more_bytes <= self.end {
-            return self.check_credit(more_bytes);
+            return Ok(());
         }
         self.has_overflowed = true;
         Err(reply_too_large())
-    }
-
-    /// Checks that the reply keeps its credit with `more_bytes` added.
-    ///
-    /// # Errors
-    /// [`Error::NeedsOffload`], which makes the command run again. It then needs the [missing credit](Self::missing_credit) too.
-    #[inline]
-    pub fn check_credit(&mut self, more_bytes: usize) -> Result<(), Error> {
-        self.missing_credit = (self.output_bytes() + more_bytes).saturating_sub(self.credit_end);
-        if self.missing_credit == 0 { Ok(()) } else { Err(Error::NeedsOffload) }
-    }
-
-    /// Returns how many bytes of credit were missing at the last check.
-    pub fn missing_credit(&self) -> usize {
-        self.missing_credit
     }
 
     /// Returns whether [`check_room`](Self::check_room) has ever failed at the limit.

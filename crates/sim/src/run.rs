@@ -66,7 +66,7 @@ fn watch_panics() {
 
 /// Runs one seed to its end or to the first violation.
 pub fn run(seed: u64, options: &RunOptions) -> Report {
-    annulet_datanode::sim_hooks::use_small_credits();
+    annulet_datanode::sim_hooks::use_small_windows();
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| {
         let mut run = Simulation::new(seed, RunPlan::new(seed, options));
         run.whole();

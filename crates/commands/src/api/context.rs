@@ -48,6 +48,8 @@ pub struct Context<'a> {
     misses: u32,
     /// Whether a high [`Cost`] fails.
     is_cost_limited: bool,
+    /// The most [bytes](Cost::Bytes) that the command may declare.
+    declared_bytes_max: u32,
     limits: &'a CommandLimits,
     /// State that only scripts and transactions need.
     nested: ColdBox<NestedState<'a>>,
@@ -82,6 +84,7 @@ impl<'a> Context<'a> {
             hits: 0,
             misses: 0,
             is_cost_limited: false,
+            declared_bytes_max: u32::MAX,
             limits: &DEFAULT_LIMITS,
             nested: ColdBox::default(),
             events: ColdBox::default(),
@@ -100,6 +103,7 @@ impl<'a> Context<'a> {
             hits: 0,
             misses: 0,
             is_cost_limited: false,
+            declared_bytes_max: u32::MAX,
             limits: &DEFAULT_LIMITS,
             nested: ColdBox::default(),
             events: ColdBox::default(),

@@ -122,33 +122,18 @@ impl Harness {
                     ..annulet_commands::CommandLimits::new(self.maxmemory)
                 };
                 limits.databases.set(ShardedDatabases::ALL, None, |db| !db.is_unsharded());
-                // A write begins without credit, so every test also shows that a declined attempt has no effect.
-                let mut credit =
-                    if spec.is_write() && !spec.runs_other_commands() { 0 } else { usize::MAX };
-                loop {
-                    let mut cx =
-                        Context::new(now, db, guards.iter_mut().map(|guard| guard.entries()));
-                    cx.set_limits(&limits);
-                    if self.limits_cost {
-                        cx.limit_cost();
-                    }
-                    let mut out = BytesMut::new();
-                    let attempt = &mut Reply::new(&mut out, reply.version());
-                    attempt.set_credit(credit);
-                    let outcome = if spec.runs_other_commands() {
-                        cx.atomically(&CommandTable, &self.node.scripts, |cx| {
-                            run(cx, args, attempt)
-                        })
-                    } else {
-                        run(&mut cx, args, attempt)
-                    };
-                    self.hits = cx.hits();
-                    if outcome != Err(Error::NeedsOffload) || attempt.missing_credit() == 0 {
-                        reply.raw(&out);
-                        return outcome;
-                    }
-                    credit = (credit + attempt.missing_credit()).max(2 * credit);
+                let mut cx = Context::new(now, db, guards.iter_mut().map(|guard| guard.entries()));
+                cx.set_limits(&limits);
+                if self.limits_cost {
+                    cx.limit_cost();
                 }
+                let outcome = if spec.runs_other_commands() {
+                    cx.atomically(&CommandTable, &self.node.scripts, |cx| run(cx, args, reply))
+                } else {
+                    run(&mut cx, args, reply)
+                };
+                self.hits = cx.hits();
+                outcome
             }
             Run::Slots { check, slot: run, finish, .. } => {
                 let pattern = check(args)?;

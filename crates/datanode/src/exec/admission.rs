@@ -13,9 +13,10 @@ use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
 use super::recall;
 use crate::durability::positions::DiskFault;
-use crate::exec::invoke::Invocation;
+use crate::exec::invoke::{Invocation, wait_for_reply_room};
 use crate::memory::spill::{self, SpillRoom};
 use crate::node::Node;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::busy_error;
 use crate::state::stall::Stall;
@@ -134,9 +135,31 @@ pub(super) fn admit<'n, T>(
         return Err(counted(node, stalled(Stall::LeaseRecall)));
     }
     let mut locked = LockedSlots { guards, invocation };
+    if node.clients.has_many_replies() && must_wait_for_reply_room(&mut locked, call) {
+        locked.defer_work(call);
+        return Err(counted(node, stalled(wait_for_reply_room(node, call))));
+    }
     let result = work(&mut locked);
     locked.defer_work(call);
     Ok(result)
+}
+
+/// Returns whether a command may copy large values into its reply, and the node has no room for that. Commands that return many
+/// members declare their bytes themselves, which [`Invocation::lacks_reply_room`] limits.
+#[cold]
+fn must_wait_for_reply_room(locked: &mut LockedSlots<'_, '_>, call: &Call<'_>) -> bool {
+    let spec = call.spec;
+    // An entry may be trimmed while a blocked read waits. Such reads share their reply.
+    if !spec.may_copy_into_reply()
+        || call.is_blocked && !spec.is_write()
+        || locked.invocation.node.clients.has_room_for_reply(call.priority)
+    {
+        return false;
+    }
+    // A script would have to be rolled back, and a blocked client has to be served in its turn.
+    locked.invocation.lacks_reply_room = !spec.runs_other_commands() && !call.is_blocked;
+    let mut context = locked.context(call);
+    call.keys().map(|key| context.undeclared_bytes(spec, key)).sum::<usize>() >= LARGE_REPLY_BYTES
 }
 
 /// Checks whether the command may use a locked slot now.

@@ -9,7 +9,6 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_commands::{BlockingSpec, Run};
@@ -26,13 +25,14 @@ use super::call::{Call, NotRun, OwnedCall, Slots, is_null};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::offload;
-use super::unblock::{Attempt, call_of, head_of, is_given_up, is_orphaned, retry, run, serve_keys};
-use crate::blocked_clients::{BlockedRequest, Waiter, WaiterState};
+use super::unblock::{
+    Attempt, call_of, head_of, is_given_up, is_orphaned, priority_of, retry, run, serve_keys,
+};
+use crate::blocked_clients::{BlockedRequest, SharedCompletion, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::memory::spill;
 use crate::node::Node;
-use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::slots::paused::PauseMode;
 use crate::state::stats::{CallReport, Completion};
 
@@ -42,15 +42,13 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The outcome of one turn of waiting.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum WaitOutcome<R = Completion> {
+pub(crate) enum WaitOutcome<R = SharedCompletion> {
     /// The command has its reply.
     Reply(R),
     /// No element has come yet, or the slot has migrated: repeat the request with these arguments.
     Again(OwnedArgs),
     /// The command has not run: the slot is in doubt, or another node owns it.
     NotRun,
-    /// An element has come, but the command has not run, because its reply needs a credit of this many bytes.
-    NeedsCredit(u32),
 }
 
 /// Runs a request whose keys are all in `slot`. If its reply is null, waits for another one, for `budget_ms` at most and
@@ -66,7 +64,9 @@ pub(crate) async fn wait(
     let mut blocked_micros = 0;
     match wait_for_element(node, slot, request, budget_ms, &mut blocked_micros).await {
         WaitOutcome::Reply(done) => {
-            let mut done = done.pass(&node.pubsub, &node.network, spec.is_write()).await;
+            let opened = done.open(&node.pubsub, &node.network, spec.is_write()).await;
+            let failed = |error| Completion::error(&error, CallReport::default()).into();
+            let mut done = opened.unwrap_or_else(failed);
             done.report.blocked_micros = blocked_micros;
             WaitOutcome::Reply(done)
         }
@@ -84,7 +84,6 @@ pub(crate) async fn wait(
         }
         WaitOutcome::Again(args) => WaitOutcome::Again(args),
         WaitOutcome::NotRun => WaitOutcome::NotRun,
-        WaitOutcome::NeedsCredit(bytes) => WaitOutcome::NeedsCredit(bytes),
     }
 }
 
@@ -96,7 +95,7 @@ async fn wait_for_element(
     request: BlockedRequest,
     budget_ms: u64,
     blocked_micros: &mut u32,
-) -> WaitOutcome<Gated<Completion>> {
+) -> WaitOutcome<Gated<SharedCompletion>> {
     let mut changes = node.slots.changes();
     let mut turn = None;
     let mut pinned = PinnedValues::default();
@@ -115,19 +114,15 @@ async fn wait_for_element(
         let mut invocation = Invocation::new(node);
         let admitted =
             admit(&mut invocation, &call, &[slot], |locked| match locked.replay(&call) {
-                Some(reply) => Arrival::Served(Completion { reply, report: CallReport::default() }),
+                Some(reply) => {
+                    Arrival::Served(Completion { reply, report: CallReport::default() }.into())
+                }
                 None => run_or_enqueue(locked, request.clone()),
             });
         let hold = invocation.finish();
         match admitted {
-            Ok(Arrival::Served(done)) => {
-                if request.has_waited {
-                    // Later requests may have been skipped for an element of another key than the one that this request has popped.
-                    serve_keys(node, request.keys().collect());
-                }
-                return WaitOutcome::Reply(Gated::new(done, hold));
-            }
-            Ok(Arrival::NeedsCredit(bytes)) => return WaitOutcome::NeedsCredit(bytes),
+            Ok(Arrival::Served(done)) => return WaitOutcome::Reply(Gated::new(done, hold)),
+            Ok(Arrival::Stalled) => {}
             Ok(Arrival::Enqueued(waiter)) => break waiter,
             Ok(Arrival::Missing(values)) => {
                 pinned.add(node, values, true).await;
@@ -184,7 +179,7 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
             match admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()) {
                 Ok(()) => {
                     (is_due, is_woken) = (false, false);
-                    retry(node, waiter, timeout.is_elapsed());
+                    retry(node, waiter);
                 }
                 Err(Refusal::NotRun(NotRun::Stalled(stall))) => {
                     will_be_admitted = stall.ends_by_itself(node.network.has_namenode())
@@ -197,10 +192,7 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
         tokio::select! {
             biased;
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
-            () = &mut timeout, if !is_delayed => match waiter.was_skipped.swap(false, Relaxed) {
-                true => (is_due, is_woken) = (true, true),
-                false => break,
-            },
+            () = &mut timeout, if !is_delayed => break,
             () = request.cancellation.cancelled() => break,
             _ = state_changes.changed() => {}
             // The request may wait for read leases too, if it was not admitted.
@@ -226,22 +218,25 @@ fn refuse(
     call: &Call<'_>,
     version: Version,
     hold: Hold,
-) -> WaitOutcome<Gated<Completion>> {
+) -> WaitOutcome<Gated<SharedCompletion>> {
     let mut done = Completion::default();
     let answered =
         refusal.answer(&mut done.report, call, &mut Reply::new(&mut done.reply, version));
-    answered.map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(Gated::new(done, hold)))
+    answered.map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(Gated::new(done.into(), hold)))
 }
 
 /// Returns the outcome of a wait that is over. Runs the request if its element has come, but it could not run on a worker.
-async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<Gated<Completion>> {
+async fn end_wait(
+    node: &Arc<Node>,
+    slot: Slot,
+    waiter: &Waiter,
+) -> WaitOutcome<Gated<SharedCompletion>> {
     let request = &waiter.request;
     {
         // The lock waits for a try that is under way on another thread, and no further one follows.
         let mut state = waiter.state.lock();
         match std::mem::replace(&mut *state, WaiterState::Ended) {
             WaiterState::Served(done) => return WaitOutcome::Reply(done),
-            WaiterState::NeedsCredit(bytes) => return WaitOutcome::NeedsCredit(bytes),
             WaiterState::Offloaded => *state = WaiterState::Offloaded,
             WaiterState::Waiting | WaiterState::Ended => {
                 return WaitOutcome::Again(request.args.clone());
@@ -258,25 +253,26 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<
         dedup,
         tracker_id: request.tracker_id,
         routed_by: request.routed_by,
-        reply_credit: request.reply_credit,
+        priority: priority_of(request),
     };
     let deadline =
         || if request.cancellation.is_cancelled() || request.lacks_lease() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         // An offloaded command has waited for its hold already.
-        Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::already_released(done)),
+        Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::already_released(
+            node.blocked.share(request.spec, done.into()),
+        )),
         Ok(_) => WaitOutcome::Again(request.args.clone()),
-        Err(NotRun::NeedsCredit(bytes)) => WaitOutcome::NeedsCredit(bytes),
         Err(_) => WaitOutcome::NotRun,
     }
 }
 
 /// The outcome of the first attempt to run a blocking request.
 enum Arrival {
-    Served(Completion),
+    Served(SharedCompletion),
     Enqueued(Arc<Waiter>),
-    /// The request has had no effect, because its reply needs a credit of this many bytes.
-    NeedsCredit(u32),
+    /// The request has had no effect, and has to wait for room for its reply.
+    Stalled,
     /// The request has had no effect, and needs these spilled values.
     Missing(Vec<SpilledValue>),
 }
@@ -297,7 +293,7 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
             Ok(()) => {}
             Err(Error::NeedsOffload) => return Arrival::Missing(context.take_missing_values()),
             Err(error) => {
-                return Arrival::Served(Completion::error(&error, CallReport::rejected()));
+                return Arrival::Served(Completion::error(&error, CallReport::rejected()).into());
             }
         }
     }
@@ -310,29 +306,14 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
     let is_behind = request.spec.takes_awaited()
         && request.keys().any(has_earlier)
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
-    // A read that has waited is never declined. It would miss its entry if the stream is trimmed before the next attempt.
-    let credit_after_wait =
-        if request.spec.is_write() { request.reply_credit } else { UNLIMITED_CREDIT };
-    if request.has_waited {
-        request.reply_credit = credit_after_wait;
-    }
     let state = match if is_behind { Attempt::Waiting } else { run(locked, &request) } {
         Attempt::Served(done) => return Arrival::Served(done),
-        Attempt::NeedsCredit(bytes) => return Arrival::NeedsCredit(bytes),
-        Attempt::Waiting => {
-            request.reply_credit = credit_after_wait;
-            WaiterState::Waiting
-        }
+        Attempt::Stalled => return Arrival::Stalled,
+        Attempt::Waiting => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,
     };
     request.has_waited = true;
-    let waiter = Arc::new(Waiter {
-        request,
-        slot,
-        state: Mutex::new(state),
-        wake: Notify::new(),
-        was_skipped: false.into(),
-    });
+    let waiter = Arc::new(Waiter { request, slot, state: Mutex::new(state), wake: Notify::new() });
     node.blocked.insert(&waiter);
     locked.collect_changes();
     if is_behind {

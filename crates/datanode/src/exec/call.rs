@@ -8,7 +8,7 @@ use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
 use crate::durability::dedup::DedupRequest;
-use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
+use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::network::Network;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
@@ -32,8 +32,8 @@ pub(crate) struct Call<'a> {
     pub(crate) tracker_id: u64,
     /// The topology version by which another node has chosen this one as the owner, or [`NOT_FORWARDED`].
     pub(crate) routed_by: u64,
-    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
-    pub(crate) reply_credit: u32,
+    /// Which unread replies the command may have to wait for.
+    pub(crate) priority: ReplyPriority,
 }
 
 /// What a request needs besides its arguments.
@@ -57,8 +57,8 @@ pub(crate) struct OwnedCall {
     pub(crate) tracker_id: u64,
     /// See [`Call::routed_by`].
     pub(crate) routed_by: u64,
-    /// See [`Call::reply_credit`].
-    pub(crate) reply_credit: u32,
+    /// See [`Call::priority`].
+    pub(crate) priority: ReplyPriority,
 }
 
 /// Why a command has not run. It has had no effect.
@@ -70,8 +70,6 @@ pub(crate) enum NotRun {
     Stalled(Stall),
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,
-    /// The reply needs a [credit](Call::reply_credit) of at least this many bytes.
-    NeedsCredit(u32),
 }
 
 impl<'a> Call<'a> {
@@ -95,7 +93,7 @@ impl RequestHead {
             dedup: None,
             tracker_id: 0,
             routed_by: NOT_FORWARDED,
-            reply_credit: UNLIMITED_CREDIT,
+            priority: ReplyPriority::Urgent,
         }
     }
 }
@@ -110,7 +108,7 @@ impl OwnedCall {
             dedup: None,
             tracker_id: 0,
             routed_by: NOT_FORWARDED,
-            reply_credit: UNLIMITED_CREDIT,
+            priority: ReplyPriority::Urgent,
         }
     }
 
@@ -121,7 +119,7 @@ impl OwnedCall {
             dedup: self.dedup.as_deref(),
             tracker_id: self.tracker_id,
             routed_by: self.routed_by,
-            reply_credit: self.reply_credit,
+            priority: self.priority,
             ..self.head.call(self.args.as_args())
         }
     }

@@ -1,7 +1,7 @@
 //! Calls the function of a command, on locked slots, checked-out slots or a snapshot.
 
 use annulet_cluster::gate::Ticket;
-use annulet_commands::{Context, Flags, Outcome, TABLE, number};
+use annulet_commands::{Context, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
@@ -14,10 +14,10 @@ use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::pubsub::broker::Publication;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
-use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
-use crate::state::slots::fence::NOT_FORWARDED;
+use crate::state::stall::Stall;
 use crate::state::stats::{CallReport, Lookups};
 
 /// One attempt to run a command: where it runs, and what it leaves. Ends with [`finish`](Self::finish).
@@ -25,6 +25,8 @@ pub(super) struct Invocation<'n> {
     pub(super) node: &'n Node,
     /// Whether the node is full and could evict nothing.
     pub(super) is_out_of_memory: bool,
+    /// Whether the command has to wait if it declares that it will copy much.
+    pub(super) lacks_reply_room: bool,
     /// Set if the command needs no write credit for this attempt.
     pub(super) readmission: Option<Readmission>,
     /// Set on an offload thread, where a command may take any time.
@@ -60,6 +62,7 @@ impl<'n> Invocation<'n> {
         Self {
             node,
             is_out_of_memory: false,
+            lacks_reply_room: false,
             readmission: None,
             offloaded: None,
             has_sealed: false,
@@ -197,12 +200,13 @@ impl<'n> Invocation<'n> {
         if self.offloaded.is_none() {
             context.limit_cost();
         }
+        if self.lacks_reply_room {
+            context.limit_declared_bytes(LARGE_REPLY_BYTES as u32);
+        }
         let start = reply.position();
         let began = node.stats.calls.start_timer(spec, call.args);
         let is_write = spec.is_write();
-        if is_write {
-            reply.set_credit(call.reply_credit as usize);
-        } else if !spec.is_short() || !spec.keys.is_single() {
+        if !is_write && (!spec.is_short() || !spec.keys.is_single()) {
             reply.limit(node.memory.read_reply_bytes_max());
         }
         let mut outcome = if node.memory.has_command_hooks {
@@ -217,22 +221,13 @@ impl<'n> Invocation<'n> {
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
         }
-        if !is_write
-            && call.reply_credit != UNLIMITED_CREDIT
-            && reply.bytes_since(start) > call.reply_credit as usize
-        {
-            outcome = outcome.and_then(|()| decline_read(node, call, reply, start));
-        }
         if context.collects_events() {
             self.collect_events(call, context, outcome == Err(Error::NeedsOffload));
         }
         if let Err(error) = outcome {
             reply.truncate(start);
             if error == Error::NeedsOffload {
-                return Err(match u32::try_from(reply.missing_credit()).unwrap_or(u32::MAX) {
-                    0 => NotRun::NeedsOffload,
-                    missing => NotRun::NeedsCredit(call.reply_credit.saturating_add(missing)),
-                });
+                return Err(self.interruption(call));
             }
             if self.offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost) {
                 return Err(NotRun::NotOwner);
@@ -245,6 +240,16 @@ impl<'n> Invocation<'n> {
             self.report.lookups = Lookups::new(context.hits(), context.misses());
         }
         Ok(())
+    }
+
+    /// Returns why a command has stopped at the cost that it has declared.
+    #[cold]
+    fn interruption(&self, call: &Call<'_>) -> NotRun {
+        let misses_values = self.deferred.as_ref().is_some_and(|it| !it.missing_values.is_empty());
+        match self.lacks_reply_room && !misses_values {
+            true => NotRun::Stalled(wait_for_reply_room(self.node, call)),
+            false => NotRun::NeedsOffload,
+        }
     }
 
     #[inline(always)]
@@ -385,22 +390,10 @@ impl<'n> Invocation<'n> {
     }
 }
 
-/// Discards the reply at `start`, which exceeds the credit of a read that has run. The read then runs again with enough credit.
-///
-/// On the client's own node, the read keeps its reply if there is room now. So a large read normally runs only once.
-#[cold]
-fn decline_read(node: &Node, call: &Call<'_>, reply: &mut Reply<'_>, start: usize) -> Outcome {
-    let flags = call.spec.flags;
-    let bytes = reply.bytes_since(start);
-    // PFCOUNT and commands such as SPUBLISH have had an effect, and their replies are tiny. A reply above the limit becomes an error.
-    if !flags.contains(Flags::READ)
-        || flags.contains(Flags::MAY_REPLICATE)
-        || bytes > node.memory.read_reply_bytes_max()
-        || call.routed_by == NOT_FORWARDED && node.clients.has_room_for_reply(bytes)
-    {
-        return Ok(());
-    }
-    reply.truncate(start);
-    reply.set_credit(call.reply_credit as usize);
-    reply.check_credit(bytes)
+/// Notes that a command waits for room for its reply, and returns its stall.
+pub(super) fn wait_for_reply_room(node: &Node, call: &Call<'_>) -> Stall {
+    node.clients.note_room_waiter(call.priority);
+    // The reclaimer wakes the command.
+    node.memory.note_shortage();
+    Stall::ReplyRoom
 }

@@ -45,10 +45,10 @@ pub(crate) fn execute(
         result.is_ok() || reply.position() == start,
         "a command that has not run has written a reply"
     );
-    // An error drops the hold. A command that needs an offload or credit was admitted, so it may have a hold for the slots that it has looked
+    // An error drops the hold. A command that needs an offload or room for its reply has locked its slots, so it may have a hold for those that it has looked
     // at. Dropping that hold is safe, because there is no reply, and the next attempt gets a hold of its own.
     debug_assert!(
-        matches!(result, Ok(()) | Err(NotRun::NeedsOffload | NotRun::NeedsCredit(_)))
+        matches!(result, Ok(()) | Err(NotRun::NeedsOffload | NotRun::Stalled(Stall::ReplyRoom)))
             || invocation.hold.is_none(),
         "a command that was not admitted has a hold"
     );

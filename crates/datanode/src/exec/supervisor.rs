@@ -88,9 +88,6 @@ pub(super) fn run(
     };
     // Other writes keep the highest limit: they cannot be rolled back, and their replies hold only what they have removed or read.
     reply.limit(node.memory.budget.command_bytes_max() as usize);
-    // The credit is checked only at the end, when the size of the whole reply is known.
-    reply.set_credit(usize::MAX);
-    let start = reply.position();
     let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if let Some(fault) =
@@ -101,8 +98,7 @@ pub(super) fn run(
         if reply.is_too_long() {
             return Err(annulet_resp::reply_too_large());
         }
-        reply.set_credit(call.reply_credit as usize);
-        reply.check_credit(reply.bytes_since(start))
+        Ok(())
     });
     let PendingEffects { messages, mut calls, monitored, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);

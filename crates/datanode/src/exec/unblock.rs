@@ -4,7 +4,6 @@
 //! The task of each request [waits](super::blocking) for the outcome.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_resp::Reply;
 use annulet_store::KeyChange;
@@ -13,22 +12,23 @@ use bytes::BytesMut;
 use super::admission::admit;
 use super::call::{Call, NotRun, RequestHead, is_null};
 use super::locked_slots::LockedSlots;
-use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
+use crate::blocked_clients::{BlockedRequest, DbKey, SharedCompletion, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
 use crate::gated::Gated;
 use crate::node::Node;
+use crate::state::clients::reply_room::{ReplyClass, ReplyPriority};
 use crate::state::slots::paused::PauseMode;
 use crate::state::stats::Completion;
 
 /// The outcome of running a blocking request once.
 pub(super) enum Attempt {
-    Served(Completion),
+    Served(SharedCompletion),
     /// The request has found no element.
     Waiting,
     /// The request is too slow for a worker, and has had no effect.
     Offloaded,
-    /// The reply needs a credit of this many bytes, so the request has had no effect.
-    NeedsCredit(u32),
+    /// The request has just arrived, and has to wait for room for its reply.
+    Stalled,
 }
 
 /// Runs a request once, unless it has waited and nothing has come for it.
@@ -43,11 +43,11 @@ pub(super) fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) ->
     }
     match locked.run(&call, &mut Reply::new(&mut reply, request.version)) {
         Ok(()) if is_null(&reply) => Attempt::Waiting,
-        Ok(()) => Attempt::Served(Completion {
-            reply,
-            report: std::mem::take(&mut locked.invocation.report),
-        }),
-        Err(NotRun::NeedsCredit(bytes)) => Attempt::NeedsCredit(bytes),
+        Ok(()) => {
+            let done = Completion { reply, report: std::mem::take(&mut locked.invocation.report) };
+            Attempt::Served(locked.invocation.node.blocked.share(request.spec, done.into()))
+        }
+        Err(NotRun::Stalled(_)) => Attempt::Stalled,
         Err(_) => {
             // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
             let node = locked.invocation.node;
@@ -66,9 +66,7 @@ pub(super) fn serve(node: &Node, changes: Vec<KeyChange>) {
 }
 
 /// Tries a request, after those that arrived earlier if it would take an element from them.
-///
-/// A request that `is_timing_out` does not wait behind one that lacks credit. Otherwise it would report that there is no element.
-pub(super) fn retry(node: &Node, waiter: &Waiter, is_timing_out: bool) {
+pub(super) fn retry(node: &Node, waiter: &Waiter) {
     let mut keys = VecDeque::new();
     if waiter.request.spec.takes_awaited() {
         keys.extend(waiter.request.keys());
@@ -76,11 +74,6 @@ pub(super) fn retry(node: &Node, waiter: &Waiter, is_timing_out: bool) {
         try_serve(node, waiter, None, &mut keys);
     }
     serve_keys(node, keys);
-    if is_timing_out && waiter.was_skipped.swap(false, Relaxed) {
-        let mut keys = VecDeque::new();
-        try_serve(node, waiter, None, &mut keys);
-        serve_keys(node, keys);
-    }
 }
 
 pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
@@ -95,10 +88,6 @@ pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
             last = Some(waiter.request.since);
             match step {
                 QueueStep::Next => step = try_serve(node, &waiter, Some(&key), &mut keys),
-                // Later writes stay asleep, so that one large element does not send them all back to their nodes.
-                QueueStep::Declined if waiter.request.spec.is_write() => {
-                    waiter.was_skipped.store(true, Relaxed)
-                }
                 _ => waiter.wake.notify_one(),
             }
         }
@@ -112,9 +101,6 @@ enum QueueStep {
     Next,
     /// Nothing is left for later requests.
     Stop,
-    /// The request lacks credit, and will be sent again. When it has run, the next request is tried. If it never returns, a later
-    /// request finds the element at its [regular check](super::blocking::CHECK_INTERVAL).
-    Declined,
     /// The slot is unavailable: the tasks of all requests try again when that has changed.
     WakeAll,
 }
@@ -155,9 +141,8 @@ fn try_serve(
     // The state has been locked throughout, so no other thread has seen it between the run and this line.
     *state = match attempt {
         Attempt::Served(done) => WaiterState::Served(Gated::new(done, invocation.take_hold())),
-        Attempt::Waiting => WaiterState::Waiting,
+        Attempt::Waiting | Attempt::Stalled => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,
-        Attempt::NeedsCredit(bytes) => WaiterState::NeedsCredit(bytes),
     };
     if let WaiterState::Waiting = *state {
         // Reading as a consumer changes a stream, but gives the other requests nothing new.
@@ -170,7 +155,6 @@ fn try_serve(
     waiter.wake.notify_one();
     match *state {
         WaiterState::Offloaded => QueueStep::Stop,
-        WaiterState::NeedsCredit(_) => QueueStep::Declined,
         _ => QueueStep::Next,
     }
 }
@@ -179,13 +163,18 @@ pub(super) fn head_of(request: &BlockedRequest) -> RequestHead {
     RequestHead { spec: request.spec, db: request.db, version: request.version }
 }
 
+/// Returns the priority of a request. A blocking command begins only when all earlier replies of its connection are ready.
+pub(super) fn priority_of(request: &BlockedRequest) -> ReplyPriority {
+    ReplyPriority::Next(ReplyClass::of(request.spec.is_write()))
+}
+
 pub(super) fn call_of(request: &BlockedRequest) -> Call<'_> {
     Call {
         is_blocked: request.has_waited,
         dedup: request.dedup.as_ref(),
         tracker_id: request.tracker_id,
         routed_by: request.routed_by,
-        reply_credit: request.reply_credit,
+        priority: priority_of(request),
         ..head_of(request).call(request.args.as_args())
     }
 }

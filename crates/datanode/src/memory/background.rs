@@ -39,6 +39,11 @@ impl Memory {
                 () = self.clients.large_requests() => {}
             }
             woken_at = clock::boot_millis();
+            if self.clients.take_room_waiters() {
+                active_at = woken_at;
+                self.clients.keep_to_limit();
+                self.slots.changed();
+            }
             let before = std::mem::replace(&mut key_bytes, self.counted_bytes());
             if key_bytes != before {
                 active_at = woken_at;

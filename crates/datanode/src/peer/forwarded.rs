@@ -6,10 +6,11 @@
 //!
 //! The commands of a frame run in order. A command that cannot run now holds up only the later commands on the same slots. The commands that
 //! have run are answered at once, and those that wait are answered in later frames. A slow command is *offloaded*, which means that
-//! it runs on another thread.
+//! it runs on another thread. The frame ends when its replies have filled its window, and a reply that alone exceeds the window is parked.
 
 pub(super) mod deferred_replies;
 mod held_answers;
+mod parked_answers;
 mod parsed;
 
 use std::ops::Range;
@@ -21,12 +22,12 @@ use annulet_net::clock;
 use annulet_resp::Version;
 use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use self::deferred_replies::{DeferredReplies, fills_link, finish_later};
+use self::parked_answers::ParkedAnswers;
 use self::parsed::{FrameCommands, ParsedCommands, resolve};
-use super::link::fragments::FrameWriter;
 use super::link::wire::dedup::decode_id;
 use super::link::wire::forward::{Decoded, ForwardRequest, ForwardStatus, ResultWriter};
 use super::link::wire::parse_request;
@@ -37,8 +38,9 @@ use crate::exec::latency::note_stall;
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
+use crate::state::clients::reply_room::{ReplyPlace, ReplyPriority};
 use crate::state::stall::Stall;
-use crate::state::stats::{self, Completion, Lookups};
+use crate::state::stats::{self, CallReport, Completion, Lookups};
 
 /// At most this many requests from one connection of another node may be unfinished, for example because their slots are migrating.
 /// Beyond that, a forwarded command that cannot run at once is rejected as overloaded.
@@ -49,10 +51,6 @@ const PREFETCHED_KEYS_MAX: usize = 64;
 /// A held answer of more bytes gets a task of its own, because the link's list of held answers copies its remaining answers
 /// whenever it releases one.
 const LISTED_BYTES_MAX: usize = 32 * 1024;
-
-/// When the replies to one batch of forwarded commands reach this many bytes, the remaining commands do not run. The forwarding node
-/// has to send those commands again.
-const REPLIES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// When a batch of forwarded commands has run for this many microseconds, its remaining commands do not run. The forwarding node has
 /// to send those commands again.
@@ -72,13 +70,11 @@ pub(crate) enum DeferReason {
     /// The command is returned to the forwarding node without running, because this node does not own its slot.
     NotOwner,
     /// The command is returned to the forwarding node without running. It cannot run at once, and too many commands are already
-    /// waiting on this node.
+    /// waiting on this node. Or it lacks room for its reply, and its priority may have risen by the next attempt.
     Overloaded,
-    /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the credit, or
-    /// the limit on reply bytes or on running time, or the command is behind the fence of a retry.
+    /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the window
+    /// or the limit on running time, or the command is behind the fence of a retry.
     Full,
-    /// The command is returned to the forwarding node without running, because its reply needs a credit of this many bytes.
-    NeedsCredit(u32),
 }
 
 /// The slots on which a command could not run, within one batch of forwarded commands.
@@ -117,14 +113,12 @@ pub(crate) struct PendingRequests {
     indices: Vec<(u32, Option<Stall>)>,
     /// The first slow command that must run on a background thread: its byte range in `requests`, and its index in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
-    /// The position in the batch of a slow command that has lacked credit, and the bytes that it needs.
-    declined: Option<(u32, u32)>,
     /// The slots on which a command could not run. Later commands of the same batch must not overtake it on these slots.
     deferred: DeferredSlots,
     /// The encoded ids by which retries are deduplicated, for all commands of the forwarded batch. Empty if no command is left to run.
     ids: Vec<u8>,
-    /// The credit in bytes that is left for these commands.
-    reply_credit: u32,
+    /// The part of the window that is left for these commands, in bytes.
+    window_bytes: u32,
 }
 
 /// The replies to a batch of forwarded commands, which must not be sent yet. They are held back until replicas or the disk have
@@ -175,7 +169,7 @@ impl PendingRequests {
     /// Returns whether one of the commands that have not run yet is slow, so that [`FrameHeader::run_offloaded`] has to run it on a
     /// background thread.
     pub(crate) fn needs_offload(&self) -> bool {
-        self.offloaded.is_some()
+        self.offloaded.is_some() && self.window_bytes > 0
     }
 }
 
@@ -217,12 +211,11 @@ pub(crate) fn run_frames(
             && deferred.unfinished() < WAITING_FRAMES_MAX;
         let later = deferred.ready.borrow_mut().add(frame.id, |out| {
             let start = out.len();
-            let indices = 0..frame.count;
             let (pending, hold) = frame.answer(
-                node,
+                (node, &deferred.parked),
                 &commands,
-                indices,
-                (may_wait, frame.reply_credit),
+                0..frame.count,
+                (may_wait, frame.window_bytes),
                 &mut now_micros,
                 out,
             );
@@ -293,7 +286,8 @@ pub(crate) struct FrameHeader {
     db: Db,
     version: Version,
     topology: u64,
-    reply_credit: u32,
+    window_bytes: u32,
+    priority: (ReplyPriority, u8),
     /// The random number that identifies the process of the forwarding node. It is part of each command's id, by which retries are
     /// deduplicated.
     origin: u64,
@@ -307,8 +301,17 @@ pub(crate) struct FrameHeader {
 
 impl FrameHeader {
     fn new(forward: &ForwardRequest<'_>, origin: u64, received_ms: u64) -> Self {
-        let ForwardRequest { id, db, version, topology, count, tracker_id, reply_credit, .. } =
-            *forward;
+        let ForwardRequest {
+            id,
+            db,
+            version,
+            topology,
+            count,
+            tracker_id,
+            window_bytes,
+            priority,
+            ..
+        } = *forward;
         let is_coalesced = !forward.duplicates.is_empty();
         Self {
             id,
@@ -316,7 +319,8 @@ impl FrameHeader {
             db,
             version,
             topology,
-            reply_credit,
+            window_bytes,
+            priority,
             origin,
             tracker_id,
             is_coalesced,
@@ -330,17 +334,9 @@ impl FrameHeader {
         &self,
         node: &Node,
         pending: PendingRequests,
+        parked: &ParkedAnswers,
         out: &mut BytesMut,
     ) -> (PendingRequests, Hold) {
-        if let Some((declined, bytes)) = pending.declined {
-            // All waiting commands are returned, so that none of them overtakes the declined one.
-            let results = ResultWriter::begin(out, self.id, self.count);
-            for &(index, _) in &pending.indices {
-                let needs_credit = (index == declined).then_some(ForwardStatus::NeedsCredit(bytes));
-                results.set(out, index, needs_credit.unwrap_or(ForwardStatus::Again));
-            }
-            return Default::default();
-        }
         let start = out.len();
         let mut parsed = ParsedCommands::take();
         let commands = parsed.read(node, self.db, &pending.requests, !pending.ids.is_empty());
@@ -348,10 +344,10 @@ impl FrameHeader {
         let commands = parsed.frame(commands, &pending.requests, &pending.ids);
         let indices = pending.indices.iter().map(|(index, _)| *index);
         let (left, hold) = self.answer(
-            node,
+            (node, parked),
             &commands,
             indices,
-            (true, pending.reply_credit),
+            (true, pending.window_bytes),
             &mut clock::unix_micros(),
             out,
         );
@@ -387,28 +383,49 @@ impl FrameHeader {
             dedup,
             tracker_id: self.tracker_id,
             routed_by: self.topology,
-            reply_credit: pending.reply_credit,
+            priority: self.priority_of(pending.indices[place].0),
             ..OwnedCall::new(head, args)
         };
-        let outcome = fetch_and_offload(node, call, slots, deadline).await;
-        if let Err(NotRun::NeedsCredit(bytes)) = outcome {
-            pending.declined = Some((pending.indices[place].0, bytes));
-        }
-        let done = outcome.ok()?;
+        let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
         // No other task has `pending`, so its positions are still valid. Later commands on these slots have waited in it meanwhile.
         pending.requests.drain(bytes);
-        pending.reply_credit = pending.reply_credit.saturating_sub(done.reply.len() as u32);
+        pending.window_bytes = pending.window_bytes.saturating_sub(done.reply.len() as u32);
         Some((pending.indices.remove(place).0, done))
     }
 
-    /// Queues an answer to a batch of forwarded commands, with only the reply of the command at `index`. A long reply is not copied.
-    pub(crate) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
+    fn priority_of(&self, index: u32) -> ReplyPriority {
+        if index == u32::from(self.priority.1) { self.priority.0 } else { ReplyPriority::Early }
+    }
+
+    /// Returns whether a reply of `bytes` has to be parked.
+    #[inline]
+    pub(crate) fn exceeds_window(&self, bytes: usize) -> bool {
+        bytes > self.window_bytes as usize
+    }
+
+    /// Returns an answer to a batch of forwarded commands, with only the reply of the command at `index`. The reply is not copied.
+    pub(crate) fn answer_one(&self, index: u32, reply: BytesMut, call: &CallReport) -> Vec<Bytes> {
         let mut header = BytesMut::new();
         let mut report = BytesMut::new();
-        done.report.append_to(&mut report);
-        let status = ForwardStatus::ReplyWithReport { length: done.reply.len() + report.len() };
+        call.append_to(&mut report);
+        let status = ForwardStatus::ReplyWithReport { length: reply.len() + report.len() };
         ResultWriter::begin(&mut header, self.id, self.count).set(&mut header, index, status);
-        out.add_vectored(self.id, [header, done.reply, report]);
+        [header, reply, report].map(BytesMut::freeze).into()
+    }
+
+    /// Parks the `answer` to the command at `index`, and appends the message that says so.
+    #[cold]
+    fn park(
+        &self,
+        node: &Node,
+        index: u32,
+        answer: Vec<Bytes>,
+        parked: &ParkedAnswers,
+        out: &mut BytesMut,
+    ) {
+        let bytes = answer.iter().map(Bytes::len).sum();
+        let charge = node.clients.charge(ReplyPlace::Parked, self.priority_of(index), bytes);
+        parked.park((self.id, index), answer, charge, out);
     }
 
     /// Appends a keepalive for a batch of forwarded commands: an answer without any results. Every answer makes the forwarding node
@@ -444,9 +461,7 @@ impl FrameHeader {
             NotRun::NotOwner if node.topology.view().version() >= self.topology => {
                 DeferReason::NotOwner
             }
-            // Earlier commands have used the credit.
-            NotRun::NeedsCredit(bytes) if bytes <= self.reply_credit => DeferReason::Full,
-            NotRun::NeedsCredit(bytes) => DeferReason::NeedsCredit(bytes),
+            NotRun::Stalled(Stall::ReplyRoom) => DeferReason::Overloaded,
             _ if !may_wait => DeferReason::Overloaded,
             NotRun::NeedsOffload => DeferReason::NeedsOffload,
             NotRun::NotOwner => DeferReason::Unavailable(None),
@@ -456,16 +471,16 @@ impl FrameHeader {
 
     /// Runs those of the forwarded commands that can run now, and appends the answer to `out`. Returns the commands that must be tried
     /// again later on this node, and what the answer has to wait for. If `may_wait` is false, commands that cannot run now are rejected as
-    /// overloaded instead. `reply_credit` is what earlier answers have left of the credit.
+    /// overloaded instead. `window_bytes` is what earlier answers have left of the window.
     ///
     /// `indices` has the position of each command in the batch as it was forwarded. `now_micros` is the latest reading of the wall clock.
     /// It is updated after each command that may be slow.
     fn answer(
         &self,
-        node: &Node,
+        (node, parked): (&Node, &ParkedAnswers),
         commands: &FrameCommands<'_>,
         mut indices: impl Iterator<Item = u32>,
-        (may_wait, mut reply_credit): (bool, u32),
+        (may_wait, mut window_bytes): (bool, u32),
         now_micros: &mut u64,
         out: &mut BytesMut,
     ) -> (PendingRequests, Hold) {
@@ -477,6 +492,7 @@ impl FrameHeader {
         let mut untimed_bytes = 0;
         let mut pending = PendingRequests::default();
         let mut answer_hold = Hold::default();
+        let mut large = None;
         for ((request, args), index) in commands.iter().zip(&mut indices) {
             let spec = request.spec;
             let start = out.len();
@@ -492,10 +508,10 @@ impl FrameHeader {
                 dedup: dedup.as_ref(),
                 tracker_id: self.tracker_id,
                 routed_by: self.topology,
-                reply_credit,
+                priority: self.priority_of(index),
             };
             let slots = request.slots(self.db, args);
-            is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
+            is_over |= window_bytes == 0 || fills_link(node, start - first);
             // The earlier commands are checked first. Their slot may have become available by now, and this command must not
             // overtake them.
             let reason = match pending.deferred.before(&slots) {
@@ -510,7 +526,13 @@ impl FrameHeader {
                                 report
                             }
                         };
-                        reply_credit = reply_credit.saturating_sub((out.len() - start) as u32);
+                        window_bytes = window_bytes.saturating_sub((out.len() - start) as u32);
+                        if self.exceeds_window(out.len() - start) {
+                            large =
+                                Some((index, self.answer_one(index, out[start..].into(), report)));
+                            out.truncate(start);
+                            continue;
+                        }
                         let is_needed = !report.is_empty()
                             || self.is_coalesced && report.lookups != Lookups::ONE_HIT;
                         results.complete(out, index, start, is_needed.then_some(report));
@@ -526,9 +548,7 @@ impl FrameHeader {
                         // The attempt may have taken long, for example that of a script.
                         *now_micros = clock::unix_micros();
                         let reason = self.defer_reason(node, &call, not_run, may_wait);
-                        is_over = reason == DeferReason::Full
-                            || matches!(reason, DeferReason::NeedsCredit(_))
-                                && now_micros.abs_diff(began_micros) >= FRAME_MICROS_MAX;
+                        is_over = reason == DeferReason::Full;
                         reason
                     }
                 },
@@ -541,9 +561,6 @@ impl FrameHeader {
                 DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
                 DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
                 DeferReason::Full => results.set(out, index, ForwardStatus::Again),
-                DeferReason::NeedsCredit(bytes) => {
-                    results.set(out, index, ForwardStatus::NeedsCredit(bytes))
-                }
             }
         }
         // The slots of a malformed request are not known, so that no later one may run.
@@ -552,8 +569,12 @@ impl FrameHeader {
             pending.indices.is_sorted_by_key(|(index, _)| *index),
             "the waiting commands are out of order"
         );
+        // The announcement is part of this answer, so the reply cannot be fetched before its hold is released.
+        if let Some((index, answer)) = large {
+            self.park(node, index, answer, parked, out);
+        }
         if !pending.is_empty() {
-            (pending.ids, pending.reply_credit) = (ids.to_vec(), reply_credit);
+            (pending.ids, pending.window_bytes) = (ids.to_vec(), window_bytes);
         }
         (pending, answer_hold)
     }

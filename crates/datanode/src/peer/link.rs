@@ -10,6 +10,7 @@ pub(super) mod expiry;
 pub(super) mod fragments;
 pub(super) mod handler;
 mod in_flight;
+pub(super) mod large_answer;
 mod queue_delay;
 pub(crate) mod reachability;
 pub(crate) mod wire;

@@ -26,14 +26,15 @@ use super::link::fragments::FrameAssembler;
 use super::link::wire::blocking::{BlockRequest, encode_outcome};
 use super::link::wire::dedup::decode_id;
 use super::link::wire::forward::{Decoded, ForwardRequest, is_binary};
-use super::link::wire::{CallFrame, LIMITS, parse_request};
+use super::link::wire::{AnswerFrame, CallFrame, LIMITS, parse_request};
 use super::requests::probe::answer_probe;
 use crate::blocked_clients::{BlockedRequest, PopLease};
 use crate::durability::dedup::LONG_POLL_MS_MAX;
-use crate::exec::blocking::{self, CHECK_INTERVAL};
+use crate::exec::blocking::{self, CHECK_INTERVAL, WaitOutcome};
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::pubsub::broker::MessageBatch;
+use crate::state::clients::reply_room::{ReplyClass, ReplyPlace, ReplyPriority};
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::{notify, time_slice};
@@ -186,6 +187,12 @@ fn take_requests(
                 }
                 fragments.take(args).map(drop)
             }
+            b"FETCH" => args.get(1).and_then(number).map(|id| {
+                deferred
+                    .ready
+                    .borrow_mut()
+                    .add_vectored(id, deferred.parked.take(id).unwrap_or_default());
+            }),
             b"PART" => fragments.take(args).and_then(|whole| match whole {
                 Some(whole) => take_whole(node, &whole, link_clock, now_ms, deferred),
                 None => Some(()),
@@ -279,7 +286,7 @@ fn block(
         has_waited,
         budget_ms,
         topology,
-        reply_credit,
+        window_bytes,
         request,
         ids,
         tracker_id,
@@ -308,7 +315,6 @@ fn block(
             dedup,
             tracker_id,
             routed_by: topology,
-            reply_credit,
             cancellation,
             lease: Some(lease),
         };
@@ -324,8 +330,18 @@ fn block(
             }
         };
         let Some(waited) = deferred.while_open(id, wait).await else { return };
-        let result = encode_outcome(&waited);
-        deferred.respond(id, &result);
+        let answer = AnswerFrame::last_with(id, encode_outcome(&waited));
+        let mut ready = deferred.ready.borrow_mut();
+        match waited {
+            WaitOutcome::Reply(done) if done.reply.len() > window_bytes as usize => {
+                // The readers of one entry count its copy in equal parts. This task has two references to it.
+                let bytes = done.reply.len() / (Arc::strong_count(&done.reply) - 1);
+                let priority = ReplyPriority::Next(ReplyClass::of(spec.is_write()));
+                let charge = node.clients.charge(ReplyPlace::Parked, priority, bytes);
+                ready.add(id, |out| deferred.parked.park((id, 0), answer, charge, out));
+            }
+            _ => ready.add_vectored(id, answer),
+        }
     });
     Some(())
 }

@@ -40,8 +40,6 @@ use crate::{peer, session};
 
 /// After a failed accept (no file descriptors left) the listener waits before it tries again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long clients may take to read their last replies when the node stops without a complete drain.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node with a data directory stays after its last sync.
 const LAST_ANSWERS_DELAY: Duration = Duration::from_millis(20);
 /// How long a node that stops may spend on reporting the latest accesses to its log, in milliseconds.
@@ -317,9 +315,9 @@ impl DataNode {
         drain::final_message(&self.node)
     }
 
-    /// Closes the connections of clients after the replies that are under way, within 1.5 s.
+    /// Closes the connections of clients after the replies that are under way.
     pub async fn close_clients(&self) {
-        shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
+        shutdown::close_clients(&self.node).await;
     }
 
     /// Returns whether the node has a data directory.
@@ -327,10 +325,10 @@ impl DataNode {
         self.node.durability.persistence.is_some()
     }
 
-    /// Hands the slots of a node with a data directory to their replicas, within five seconds. [`Self::close`] must follow. When the node
+    /// Hands the slots of a node with a data directory to their replicas, and closes its clients. [`Self::close`] must follow. When the node
     /// starts again, it gets its slots back, and receives only the changes that it has missed.
     pub async fn hand_over(&self) {
-        handover::run(&self.node, CLOSE_TIMEOUT).await;
+        handover::run(&self.node).await;
     }
 
     /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients, syncs the log, and lets the

@@ -3,7 +3,6 @@
 //! The state has two parts. Only the connection's loop uses the [`Connection`]. The [`ConnectionState`] is also shared with the tasks
 //! and peer links that finish commands later.
 
-pub(super) mod credit;
 pub(super) mod failover;
 pub(super) mod features;
 pub(super) mod frame;
@@ -11,11 +10,11 @@ pub(super) mod held_replies;
 pub(super) mod latency;
 pub(super) mod order;
 pub(super) mod replies;
-mod reply_sizes;
 pub(super) mod request;
 pub(super) mod routes;
 pub(super) mod state;
 pub(super) mod unconfirmed_writes;
+mod window;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,17 +24,10 @@ use annulet_resp::{Error, Reply};
 
 use self::request::Request;
 use self::state::ConnectionState;
+use self::window::UNREAD_BYTES_MIN;
 use crate::state::clients::Client;
 use crate::state::stats::CallReport;
 use crate::util::socket::Socket;
-
-/// A connection starts no further request while it has this many bytes of unsent replies. It still reads requests, so that a
-/// client can send a long pipeline before it reads the first reply.
-const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-/// The limit on a connection's unsent replies, in bytes, if the client has not authenticated or this node is short of memory for
-/// client buffers. Otherwise the higher [`OUTPUT_BYTES_MAX`] applies.
-const OUTPUT_BYTES_SHORT: usize = 16 * 1024;
 
 /// One client connection: its socket, its session settings, and the state of its unfinished commands. Only the task that reads the
 /// connection's requests uses this struct.
@@ -48,9 +40,6 @@ pub(crate) struct Connection {
     /// The address of this node to which the client has connected.
     pub(crate) local: Rc<str>,
     pub(crate) socket: Socket,
-    /// True if the client has sent a write command whose reply may not have been sent yet. It is cleared once all replies have been
-    /// sent and no transaction is open.
-    pub(crate) has_written: bool,
 }
 
 impl Connection {
@@ -100,15 +89,13 @@ impl Connection {
     #[inline(always)]
     pub(crate) fn is_far_from_limits(&self) -> bool {
         // Each queued or held command has an entry in the reply queue. `must_stop` checks for a barrier separately.
-        self.shared.replies.borrow().is_empty() && self.socket.unsent_bytes() < OUTPUT_BYTES_SHORT
+        self.shared.replies.borrow().is_empty() && self.socket.unsent_bytes() < UNREAD_BYTES_MIN
     }
 
     pub(crate) fn has_room_for_replies(&self) -> bool {
         let unsent = self.socket.unsent_bytes() + self.shared.replies.borrow().ready_bytes();
-        unsent < OUTPUT_BYTES_SHORT
-            || unsent < OUTPUT_BYTES_MAX
-                && self.session.authenticated
-                && !self.shared.node.clients.is_memory_short()
+        unsent < UNREAD_BYTES_MIN
+            || self.session.authenticated && unsent < self.shared.unread_bytes_max()
     }
 
     /// Copies the fields that CLIENT LIST shows from the session to the registry of clients.

@@ -33,7 +33,7 @@ pub(super) struct RequestDispatcher {
 
 impl RequestDispatcher {
     /// Returns whether the connection's next requests may skip [`Self::dispatch_slow_path`]. They may if the client is authenticated,
-    /// has not left, has no ACL restrictions, the node has its lease, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
+    /// has no ACL restrictions, the node has its lease, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
     #[inline]
     pub(super) fn allows_fast_path(
         &self,
@@ -43,7 +43,6 @@ impl RequestDispatcher {
     ) -> bool {
         let session = &connection.session;
         session.authenticated
-            && !connection.shared.has_given_up()
             && !session.user.is_restricted()
             && session.tracking.is_none()
             && !self.monitor_feed.has_seen_request
@@ -66,8 +65,7 @@ impl RequestDispatcher {
         let queue = self.transaction.queue();
         let context =
             if queue.is_some() { DenialContext::Transaction } else { DenialContext::TopLevel };
-        let client = connection.shared.check_client();
-        if let Err(error) = client.and_then(|()| acl::authorize(connection, context, spec, args)) {
+        if let Err(error) = acl::authorize(connection, context, spec, args) {
             self.monitor_feed.has_seen_request = false;
             self.reject(connection, Some(spec), &error);
             return BatchFlow::Continue;
@@ -127,7 +125,7 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if spec.is_write() {
-            connection.has_written = true;
+            connection.shared.has_written.set(true);
             if node.durability.replication.is_enabled() || node.durability.log().is_some() {
                 connection.shared.writes.note(node, request, first_slot);
             }

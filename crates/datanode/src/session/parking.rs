@@ -96,7 +96,6 @@ impl ConnectionLoop {
                 session,
                 record,
                 socket: Socket::new(stream),
-                has_written: false,
             },
             dispatcher: RequestDispatcher::default(),
             buffers: worker.local(),

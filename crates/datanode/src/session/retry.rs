@@ -21,12 +21,10 @@ pub(crate) enum WaitReason {
     StalledAtOwner(Stall),
     /// The node that should run the command does not serve the command's slot now. Usually the slot is moving to another node.
     Unavailable,
-    /// The node that owns the slot has refused the command, because too many commands are queued there already.
+    /// The node that owns the slot has refused the command, because too many commands or replies are queued there already.
     Overloaded,
     /// The command's connection has too many replies that the client has not read.
     UnreadReplies,
-    /// The command's reply needs a [credit](crate::state::clients::reply_credit) of this many bytes.
-    NeedsCredit(u32),
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
     AwaitingCommit,
@@ -40,7 +38,6 @@ impl From<NotRun> for WaitReason {
     fn from(reason: NotRun) -> Self {
         match reason {
             NotRun::Stalled(stall) => Self::Stalled(stall),
-            NotRun::NeedsCredit(bytes) => Self::NeedsCredit(bytes),
             NotRun::NotOwner | NotRun::NeedsOffload => Self::Unavailable,
         }
     }
@@ -60,7 +57,7 @@ impl WaitReason {
             Self::StalledAtOwner(stall) => return note_stall(node, *stall, owner, since_ms),
             Self::Unavailable | Self::AwaitingCommit => (CauseKind::Migration, owner),
             Self::Overloaded | Self::Unreachable(_) => (CauseKind::Node, owner),
-            Self::UnreadReplies | Self::NeedsCredit(_) => (CauseKind::Memory, None),
+            Self::UnreadReplies => (CauseKind::Memory, None),
             Self::NoOwner => (CauseKind::Failover, None),
         };
         node.stats.delays.note(kind, at, since_ms);
@@ -77,9 +74,10 @@ impl WaitReason {
                 ),
             },
             Self::Overloaded => {
-                Self::Unreachable("too many commands wait there".to_owned()).plain_error(slot)
+                Self::Unreachable("too many commands or replies wait there".to_owned())
+                    .plain_error(slot)
             }
-            Self::UnreadReplies | Self::NeedsCredit(_) => Error::TryAgain {
+            Self::UnreadReplies => Error::TryAgain {
                 reason: "Earlier replies are unread; the command did not run".to_owned(),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
@@ -154,7 +152,7 @@ impl<'a> Retry<'a> {
                 self.renewals += 1;
                 self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
-            WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::NeedsCredit(_) => true,
+            WaitReason::Overloaded | WaitReason::UnreadReplies => true,
             // An attempt to connect takes a while, and the slot may have got another owner meanwhile.
             WaitReason::Unreachable(_) => tried.is_some() && tried != self.tried,
             WaitReason::AwaitingCommit | WaitReason::NoOwner => false,

@@ -4,12 +4,13 @@
 //! ([`forward`]), is [split] between several owners, or is [offloaded](offload) to a background thread.
 //!
 //! A frame of forwarded commands leaves through the worker's [outbox], where identical reads are [coalesced](coalesce). The owner's
-//! [response] then settles its commands.
+//! [response] then settles its commands, except for a [large reply](large_reply), which has to be fetched.
 
 pub(super) mod backpressure;
 pub(super) mod chunked;
 mod coalesce;
 pub(super) mod forward;
+pub(super) mod large_reply;
 pub(super) mod merge;
 mod near_cache;
 pub(super) mod offload;

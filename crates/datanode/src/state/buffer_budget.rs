@@ -188,6 +188,13 @@ impl BudgetInputs {
         }
     }
 
+    fn protected_bytes_max(self) -> u64 {
+        let key_bytes_max = if self.maxmemory > 0 { self.maxmemory } else { u64::MAX };
+        key_bytes_max
+            .saturating_add(2 * self.limit(BufferClass::ProtectedReplies))
+            .min(self.bytes())
+    }
+
     fn limit(self, class: BufferClass) -> u64 {
         let rule = class.rule();
         let buffers = match rule.scope {
@@ -216,6 +223,7 @@ impl BudgetInputs {
 pub(crate) struct BufferBudget {
     bytes: AtomicU64,
     request_bytes_max: AtomicU64,
+    protected_bytes_max: AtomicU64,
     /// The limits in bytes, by [`BufferClass`].
     limits: [AtomicU64; BufferClass::ALL.len()],
 }
@@ -231,6 +239,7 @@ impl BufferBudget {
         Self {
             bytes: AtomicU64::new(inputs.bytes()),
             request_bytes_max: AtomicU64::new(inputs.request_bytes_max()),
+            protected_bytes_max: AtomicU64::new(inputs.protected_bytes_max()),
             limits: BufferClass::ALL.map(|class| AtomicU64::new(inputs.limit(class))),
         }
     }
@@ -240,6 +249,7 @@ impl BufferBudget {
     pub(crate) fn set(&self, inputs: BudgetInputs) -> bool {
         self.bytes.store(inputs.bytes(), Relaxed);
         self.request_bytes_max.store(inputs.request_bytes_max(), Relaxed);
+        self.protected_bytes_max.store(inputs.protected_bytes_max(), Relaxed);
         let mut has_risen = false;
         for class in BufferClass::ALL {
             let limit = inputs.limit(class);
@@ -262,6 +272,12 @@ impl BufferBudget {
     /// Returns the limit in bytes for one request, for the queue of one transaction, and for a string that grows.
     pub(crate) fn request_bytes_max(&self) -> u64 {
         self.request_bytes_max.load(Relaxed)
+    }
+
+    /// Returns the bytes of unread replies to writes at which clients are closed although they read. Pops alone do not reach it,
+    /// because the budget grows by the memory that they free.
+    pub(crate) fn protected_bytes_max(&self) -> u64 {
+        self.protected_bytes_max.load(Relaxed)
     }
 
     /// Returns whether the limit for one request comes from `maxmemory-clients`, and not from the free memory.

@@ -5,7 +5,7 @@ pub(crate) mod buffers;
 pub(crate) mod graceful_close;
 mod parking;
 pub(crate) mod pause;
-pub(crate) mod reply_credit;
+pub(crate) mod reply_room;
 mod unblock;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::admission::BufferAdmission;
 use self::buffers::{BufferTotals, ClientBuffers};
 use self::graceful_close::GracefulClose;
-use self::reply_credit::CreditPool;
+use self::reply_room::ReplyRoom;
 use self::unblock::BlockState;
 use super::buffer_budget::BufferBudget;
 use super::sentinel_switches::SentinelSwitches;
@@ -154,7 +154,7 @@ pub(crate) struct Clients {
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
     closes_consumers: AtomicBool,
     buffers: BufferTotals,
-    credit: CreditPool,
+    room: ReplyRoom,
     budget: Arc<BufferBudget>,
 }
 
@@ -189,7 +189,7 @@ impl Clients {
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
             buffers: BufferTotals::default(),
-            credit: CreditPool::default(),
+            room: ReplyRoom::default(),
             budget,
         }
     }
@@ -285,7 +285,6 @@ impl Clients {
     pub(crate) fn reopen(&self) {
         self.open.lock().closing = false;
         self.closes_consumers.store(false, Ordering::SeqCst);
-        self.credit.are_waits_cancelled.store(false, Ordering::Relaxed);
     }
 
     /// Wakes the tasks of all connections, so that they see a changed setting.

@@ -33,11 +33,15 @@ pub(crate) enum Stall {
     ModeSwitch = 12,
     /// This node's lease has ended, because it reaches neither the NameNode nor a majority of the members.
     NoLease = 13,
+    /// The command would copy much into its reply, and the node has no [room](super::clients::reply_room) for that.
+    ReplyRoom = 14,
+    /// The command needs memory, which the node is about to free without evicting a key.
+    Memory = 15,
 }
 
 impl Stall {
     /// All stalls, in the order of their numbers.
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Migration,
         Self::Promotion,
         Self::Busy,
@@ -52,6 +56,8 @@ impl Stall {
         Self::LeaseRecall,
         Self::ModeSwitch,
         Self::NoLease,
+        Self::ReplyRoom,
+        Self::Memory,
     ];
 
     /// Returns whether the stall ends without a repair. A command waits for such a stall beyond its deadline.
@@ -65,7 +71,9 @@ impl Stall {
             | Self::ReplicaBacklog
             | Self::Spill
             | Self::Subscribers
-            | Self::LeaseRecall => true,
+            | Self::LeaseRecall
+            | Self::ReplyRoom
+            | Self::Memory => true,
             Self::DiskFault | Self::ReplicaUnresponsive | Self::TooFewReplicas | Self::NoLease => {
                 false
             }
@@ -89,6 +97,8 @@ impl Stall {
             Self::LeaseRecall => "lease_recall",
             Self::ModeSwitch => "mode_switch",
             Self::NoLease => "no_lease",
+            Self::ReplyRoom => "reply_room",
+            Self::Memory => "memory",
         }
     }
 
@@ -109,6 +119,8 @@ impl Stall {
             Self::Spill => "waits for its owner to spill values to disk",
             Self::Subscribers => "waits for published messages to be delivered",
             Self::LeaseRecall => "waits for the near caches of other nodes to drop a key",
+            Self::ReplyRoom => "waits for other clients to read their replies",
+            Self::Memory => "waits for its owner to free memory",
             Self::ModeSwitch => {
                 "waits for the NameNode to finish switching the mode of this database"
             }

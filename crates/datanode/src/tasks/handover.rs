@@ -15,14 +15,14 @@ use crate::node::Node;
 
 /// How long the switchovers may take.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
-/// How long the whole handover may take.
-const HANDOVER_TIMEOUT: Duration = Duration::from_millis(4_800);
+/// How long the NameNode may take to remove the node from the in-sync replicas.
+const REMOVAL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often the progress is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Hands the slots of this node to their replicas, closes its clients within `close_timeout`, and leaves the in-sync replicas of other
+/// Hands the slots of this node to their replicas, closes its clients, and leaves the in-sync replicas of other
 /// slots. Does nothing without a NameNode, or if no other node stays that shares a slot with this one.
-pub(crate) async fn run(node: &Node, close_timeout: Duration) {
+pub(crate) async fn run(node: &Node) {
     let me = node.topology.me();
     let view = node.topology.view();
     if !node.network.has_namenode()
@@ -32,19 +32,17 @@ pub(crate) async fn run(node: &Node, close_timeout: Duration) {
     }
     node.lifecycle.is_restarting.store(true, SeqCst);
     node.network.heartbeat_requested.notify_one();
-    let handover = async {
-        let is_announced = |view: &View| view.member(&me.id).is_none_or(|it| it.is_restarting);
-        let switchovers = async {
-            until(node, |view| is_announced(view) && !has_successor(view, &me)).await;
-            shutdown::until_sentinel_clients_switched(node).await;
-        };
-        let _ = tokio::time::timeout(SWITCHOVER_TIMEOUT, switchovers).await;
-        shutdown::close_clients(node, close_timeout).await;
-        node.network.heartbeat_requested.notify_one();
-        // A node without slots waits until the NameNode lets it leave. Then no other node sends it a request any more.
-        until(node, |view| has_copy(view, &me) && !is_awaited_replica(view, &me)).await;
+    let is_announced = |view: &View| view.member(&me.id).is_none_or(|it| it.is_restarting);
+    let switchovers = async {
+        until(node, |view| is_announced(view) && !has_successor(view, &me)).await;
+        shutdown::until_sentinel_clients_switched(node).await;
     };
-    let _ = tokio::time::timeout(HANDOVER_TIMEOUT, handover).await;
+    let _ = tokio::time::timeout(SWITCHOVER_TIMEOUT, switchovers).await;
+    shutdown::close_clients(node).await;
+    node.network.heartbeat_requested.notify_one();
+    // A node without slots waits until the NameNode lets it leave. Then no other node sends it a request any more.
+    let removal = until(node, |view| has_copy(view, &me) && !is_awaited_replica(view, &me));
+    let _ = tokio::time::timeout(REMOVAL_TIMEOUT, removal).await;
     match node.topology.slots_owned() {
         0 => tracing::info!("the replicas have taken over all slots"),
         slots => tracing::warn!(slots, "stopping with slots that no replica has taken over"),

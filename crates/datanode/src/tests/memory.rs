@@ -178,7 +178,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
         let call = Call {
             tracker_id: 0,
             routed_by: crate::state::slots::fence::NOT_FORWARDED,
-            reply_credit: u32::MAX,
+            priority: crate::state::clients::reply_room::ReplyPriority::Urgent,
             spec: spec.expect("a command"),
             args,
             db,

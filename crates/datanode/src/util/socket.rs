@@ -136,11 +136,6 @@ impl Socket {
         Ok(DetachedSocket { stream: self.stream.detach()?, meter: self.meter, input, output })
     }
 
-    /// Returns whether the peer has closed its sending side, although reads may not have reached that end yet.
-    pub(crate) fn is_read_closed(&self) -> bool {
-        tcp::is_read_closed(self.stream.tcp())
-    }
-
     /// The number of bytes that wait to be sent.
     pub(crate) fn unsent_bytes(&self) -> usize {
         self.output_queue.bytes() + self.output.len() + self.attached.bytes()

@@ -81,11 +81,6 @@ pub fn all_sent(_stream: &TcpStream) -> impl Future<Output = io::Result<()>> + u
     std::future::ready(Ok(()))
 }
 
-/// Returns false, because only a read shows the end of a simulated connection.
-pub fn is_read_closed(_stream: &TcpStream) -> bool {
-    false
-}
-
 /// Returns a number of the connection that is the same in every run: the peer's port.
 pub fn descriptor(stream: &TcpStream) -> i32 {
     stream.peer_addr().map_or(0, |address| i32::from(address.port()))

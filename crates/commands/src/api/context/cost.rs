@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use annulet_catalogue::Keys;
+use annulet_catalogue::{Flags, Keys};
 use annulet_resp::{Args, Error};
 use annulet_store::value::{Collection, Hash, List, Set, SortedSet, Stream, Type};
 use annulet_store::{EntryRef, Value};
@@ -58,6 +58,18 @@ impl Cost {
 }
 
 impl Spec {
+    /// Returns whether the reply may hold a copy of a value. A pop only moves the value there, and so does SET with its option GET.
+    pub fn may_copy_into_reply(&self) -> bool {
+        let copies = self.flags.intersects(Flags::ACCESS.and(Flags::SORTS))
+            && !self.flags.intersects(Flags::DELETE.and(Flags::VARIABLE));
+        match (self.group, self.keys) {
+            (Group::Bitmap, _) => false,
+            // LMOVE and its relatives.
+            (Group::List, Keys::Two(..)) => true,
+            _ => copies || self.runs_other_commands(),
+        }
+    }
+
     /// Returns whether a request is too slow for a worker thread by the number or the size of its arguments alone.
     pub fn is_slow_with(&self, args: Args<'_>) -> bool {
         let args_len = args.len();
@@ -78,6 +90,20 @@ impl Context<'_> {
         self.is_cost_limited = true;
     }
 
+    /// Makes a command that is about to copy more than `bytes` fail with [`Error::NeedsOffload`], before it has done anything.
+    pub fn limit_declared_bytes(&mut self, bytes: u32) {
+        self.declared_bytes_max = bytes;
+    }
+
+    /// Returns about how many bytes a command may copy from a key into its reply without [declaring](Self::limit_declared_bytes) them.
+    /// That is a string or one member of a collection. A script or a transaction may take the whole value.
+    pub fn undeclared_bytes(&mut self, spec: &Spec, key: &[u8]) -> usize {
+        self.inspect(key).map_or(0, |entry| {
+            let is_whole = spec.runs_other_commands() || entry.value().type_of() == Type::String;
+            entry.memory_bytes() as usize / if is_whole { 1 } else { len(entry.value()).max(1) }
+        })
+    }
+
     /// Returns whether [`limit_cost`](Self::limit_cost) was called.
     pub(crate) fn is_cost_limited(&self) -> bool {
         self.is_cost_limited
@@ -86,10 +112,11 @@ impl Context<'_> {
     /// Declares the cost of a command. Call it before the command changes anything.
     ///
     /// # Errors
-    /// [`Error::NeedsOffload`] if the cost is high and [limited](Self::limit_cost).
+    /// [`Error::NeedsOffload`] if the cost is high and [limited](Self::limit_cost), or above the [limit in bytes](Self::limit_declared_bytes).
     #[inline]
     pub(crate) fn budget(&mut self, cost: Cost) -> Outcome {
-        if cost.is_high() && self.is_cost_limited {
+        let is_too_large = matches!(cost, Cost::Bytes(bytes) if u32::try_from(bytes).unwrap_or(u32::MAX) > self.declared_bytes_max);
+        if cost.is_high() && self.is_cost_limited || is_too_large {
             return Err(Error::NeedsOffload);
         }
         Ok(())

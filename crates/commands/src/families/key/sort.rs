@@ -102,10 +102,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, may_store: b
             Some(value) => reply.bulk(value),
             None => reply.null(),
         }
-        if reply.is_too_long() { reply.check_room(0) } else { Ok(()) }
-    })?;
-    // Only now does the reply know how much credit it needs.
-    reply.check_room(0)
+        reply.check_room(0)
+    })
 }
 
 /// Returns the members of a list, a set or a sorted set, in their own order.

@@ -64,12 +64,8 @@ pub(super) fn write_popped(
     members: &mut dyn Iterator<Item = &[u8]>,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    while let Some(member) = members.next() {
-        let bytes = Reply::bulk_bytes(member);
-        if reply.check_room(bytes).is_err() {
-            // The reply learns its whole size, so that the next attempt has enough credit.
-            return reply.check_room(bytes + members.map(Reply::bulk_bytes).sum::<usize>());
-        }
+    for member in members {
+        reply.check_room(Reply::bulk_bytes(member))?;
         reply.bulk(member);
     }
     Ok(())

@@ -150,7 +150,6 @@ fn take(
     };
     let bytes = taken.iter().map(|(member, _)| Reply::bulk_bytes(member) + SCORE_BYTES_MAX);
     if let (Some(first), Some(last)) = (taken.first(), taken.last()) {
-        // A command that finds nothing must need no credit. Otherwise it could never block.
         reply.check_room(Reply::bulk_bytes(key) + bytes.sum::<usize>())?;
         // With their scores, the members are removed without a lookup by name.
         let ends = if side == PopSide::Min { [first, last] } else { [last, first] };

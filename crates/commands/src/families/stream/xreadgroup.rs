@@ -71,17 +71,6 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         streams.push((key, from));
     }
     let now = cx.now();
-    if streams.len() > 1 {
-        // A command that lacks credit runs again, so it has to know that before the first stream changes.
-        let mut reply_bytes = 0;
-        for &(key, from) in &streams {
-            let Some(view) = cx.view::<Stream>(key)? else { continue };
-            let Some(delivery) = Delivery::find(view, &request, from, now) else { continue };
-            reply_bytes += delivery.entries.reply_bytes(key, view);
-        }
-        reply.check_credit(reply_bytes)?;
-        reply.set_credit(usize::MAX);
-    }
     let mut found = Vec::new();
     let mut reply_bytes = 0;
     for (key, from) in streams {

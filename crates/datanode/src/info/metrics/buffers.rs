@@ -35,6 +35,10 @@ pub(super) const BUFFERS: &[MetricRow] = &[
     }),
     row!("protected_replies", "Unread replies to writes", |it| it.node.clients.protected_bytes()),
     limit!("protected_replies", ProtectedReplies, "the unread replies to writes"),
+    row!("parked_replies", "Large replies that other nodes have not fetched yet", |it| it
+        .node
+        .clients
+        .parked_bytes()),
     row!("waiting_commands", "Commands that wait", |it| it.node.stats.waiting_bytes()),
     limit!("waiting_commands", WaitingCommands, "the commands that wait"),
     row!("lazy_free", "Removed values that are not freed yet", |it| {

@@ -78,10 +78,10 @@ pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::fixed("client_recent_max_output_buffer", "0"),
     MetricRow::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)
         .exported("redis_blocked_clients", "Clients in a blocking command, such as BLPOP"),
-    MetricRow::gauge("clients_waiting_for_reply_memory", |it| it.node.clients.waiting_for_credit())
+    MetricRow::gauge("clients_waiting_for_reply_memory", |it| it.node.clients.waiting_fetches())
         .exported(
             "annulet_clients_waiting_for_reply_memory",
-            "Clients that wait for room for a large reply",
+            "Clients whose large reply waits on another node for room on this one",
         ),
     MetricRow::gauge("tracking_clients", |it| it.node.pubsub.broker.tracking_stats().clients)
         .exported("redis_tracking_clients", "Clients with a client-side cache"),

@@ -20,6 +20,7 @@ use bytes::BytesMut;
 use tokio::sync::{Notify, watch};
 
 use super::held_answers::HeldAnswers;
+use super::parked_answers::ParkedAnswers;
 use super::{FrameHeader, HeldAnswer, PendingRequests};
 use crate::gated::Hold;
 use crate::node::Node;
@@ -63,6 +64,7 @@ pub(crate) struct DeferredReplies {
     pub(crate) wake: Signal,
     /// The answers that wait for replicas or for the disk, and have no task of their own.
     pub(crate) held: RefCell<HeldAnswers>,
+    pub(crate) parked: ParkedAnswers,
     /// The size in bytes of all answers that wait for replicas, for the disk, or for the delivery of pub/sub messages.
     pub(crate) held_bytes: Cell<usize>,
     /// The number of bytes in the output buffer of the socket.
@@ -114,6 +116,7 @@ impl DeferredReplies {
     pub(crate) fn close(&self) {
         self.closed.set(true);
         self.cancel_guards.borrow_mut().clear();
+        self.parked.clear();
         self.room_freed.notify_waiters();
     }
 
@@ -193,6 +196,8 @@ impl DeferredReplies {
         self.ready.borrow_mut().add(frame.id, |out| match outcome {
             Ok(()) => out.extend_from_slice(&bytes),
             Err(failure) => {
+                // The other node never hears of it.
+                self.parked.take(frame.id);
                 let is_deposed =
                     self.deposed.as_ref().is_some_and(|it| it.has_changed().unwrap_or(true));
                 let has_failed_disk = failure == NotAcknowledged::DiskFailed
@@ -433,7 +438,7 @@ async fn run_pending(
         let held;
         (pending, held) = deferred.ready.borrow_mut().add(frame.id, |out| {
             let start = out.len();
-            let (pending, hold) = frame.run_pending(node, pending, out);
+            let (pending, hold) = frame.run_pending(node, pending, &deferred.parked, out);
             (pending, deferred.take_held(out, start, hold))
         });
         if let Some(held) = held {
@@ -494,27 +499,31 @@ async fn run_offloaded(
     let mut work = pin!(frame.run_offloaded(node, pending, begin_before));
     loop {
         tokio::select! {
-            biased;
-            () = deferred.closed() => {
-                // The sender has given the request up.
-                return;
-            }
-            done = &mut work => {
-                deferred.explain_delay(node, frame, clock::boot_millis());
-                let mut ready = deferred.ready.borrow_mut();
-                match done {
-                    Some((index, reply)) => frame.answer_one(index, reply, &mut ready),
-                    None => ready.add(frame.id, |out| frame.answer_none(out)),
+                    biased;
+                    () = deferred.closed() => {
+                        // The sender has given the request up.
+                        return;
+                    }
+                    done = &mut work => {
+                        deferred.explain_delay(node, frame, clock::boot_millis());
+                        let mut ready = deferred.ready.borrow_mut();
+                        match done {
+                            Some((index, done)) if frame.exceeds_window(done.reply.len()) => {
+                                let answer = frame.answer_one(index, done.reply, &done.report);
+        ready.add(frame.id, |out| frame.park(node, index, answer, &deferred.parked, out))
+                            }
+                            Some((index, done)) => ready.add_vectored(frame.id, frame.answer_one(index, done.reply, &done.report)),
+                            None => ready.add(frame.id, |out| frame.answer_none(out)),
+                        }
+                        *deadline = clock::boot_millis() + timeout_ms;
+                        deferred.wake.raise();
+                        return;
+                    }
+                    () = tokio::time::sleep(notify::until(*deadline) / 2) => {
+                        *deadline = deferred.send_keepalive(frame, timeout_ms);
+                        until.set(*deadline);
+                    }
                 }
-                *deadline = clock::boot_millis() + timeout_ms;
-                deferred.wake.raise();
-                return;
-            }
-            () = tokio::time::sleep(notify::until(*deadline) / 2) => {
-                *deadline = deferred.send_keepalive(frame, timeout_ms);
-                until.set(*deadline);
-            }
-        }
     }
 }
 

@@ -13,7 +13,8 @@ fn frame_with_script(id: u64, script: &str) -> BytesMut {
     let mut frame = BytesMut::new();
     write_request(&mut requests, ["EVAL", script, "1", "key"].map(str::as_bytes));
     ForwardRequest {
-        reply_credit: u32::MAX,
+        window_bytes: u32::MAX,
+        priority: (crate::state::clients::reply_room::ReplyPriority::Urgent, 0),
         id,
         db: Db::default(),
         version: Version::Resp2,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
 use annulet_net::clock;
-use annulet_resp::{Args, Progress, RequestParser};
+use annulet_resp::{Args, Progress, RequestParser, write_request};
 use annulet_ring::NodeRef;
 use bytes::{Buf, BytesMut};
 
@@ -25,12 +25,14 @@ use super::expiry::SenderClock;
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::handler::{LinkResponse, ResponseHandler};
 use super::in_flight::InFlightRequests;
+use super::large_answer::LargeAnswer;
 use super::queue_delay::QueueDelay;
 use super::reachability;
 use super::wire::forward::{Decoded, ForwardResponse, is_binary};
 use super::wire::{AnswerFrame, DelayFrame, LIMITS, LinkPurpose};
 use crate::node::Node;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
+use crate::state::clients::reply_room::ReplyCharge;
 use crate::state::stats::{CauseKind, Delays};
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
@@ -59,6 +61,10 @@ struct InFlightRequest {
     sent_ms: u64,
     /// What the other node has last said about the request's wait there.
     delay: Option<Box<DelayFrame>>,
+    /// Whether the answer waits at the other node until it is fetched. The deadline does not apply meanwhile.
+    is_parked: bool,
+    /// The room that was taken for a parked answer.
+    room: Option<Box<ReplyCharge>>,
 }
 
 /// A connection on which one worker thread sends requests to one other node.
@@ -76,11 +82,15 @@ pub(crate) struct PeerLink {
     budget: Arc<BufferBudget>,
     delays: Arc<Delays>,
     state: RefCell<LinkState>,
+    /// The parked answers to ask for. They are not part of `state`, because a [`LargeAnswer`] may be dropped while that is borrowed.
+    fetches: RefCell<Vec<(u64, Option<ReplyCharge>)>>,
     /// Wakes the task that owns the socket when there is something to send.
     wake: Signal,
     /// Whether the connection closes as soon as all its requests are answered. Set when this node stops or rejoins the cluster, or
     /// when the other node has left the cluster, is out of service or has been silent for too long.
     retiring: Cell<bool>,
+    /// Whether the task that owns the socket has ended.
+    has_ended: Cell<bool>,
 }
 
 #[derive(Default)]
@@ -155,8 +165,10 @@ impl PeerLinks {
                 clock: SenderClock::new(0, clock::boot_millis()),
                 ..LinkState::default()
             }),
+            fetches: RefCell::default(),
             wake: Signal::default(),
             retiring: Cell::new(false),
+            has_ended: Cell::new(false),
         });
         links[index] = Some(Rc::clone(&link));
         let node = Arc::clone(node);
@@ -185,6 +197,8 @@ impl PeerLinks {
             };
             // The link leaves the list first, so that a handler which retries its request gets a new link.
             worker.local::<PeerLinks>().0.borrow_mut()[index] = None;
+            running.has_ended.set(true);
+            running.fetches.take();
             running.fail(&reason, |_| false);
             debug_assert!(running.is_idle(), "a request has got no final outcome");
         });
@@ -255,8 +269,16 @@ impl PeerLink {
         }
         let timeout_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
         let deadline = deadline + ANSWER_GRACE_MS;
-        let request =
-            InFlightRequest { handler, token, deadline, timeout_ms, sent_ms: now_ms, delay: None };
+        let request = InFlightRequest {
+            handler,
+            token,
+            deadline,
+            timeout_ms,
+            sent_ms: now_ms,
+            delay: None,
+            is_parked: false,
+            room: None,
+        };
         let id = state.pending.add(request);
         state.stamp(now_ms);
         state.output.add(id, |out| encode(id, out));
@@ -281,9 +303,17 @@ impl PeerLink {
         }
     }
 
+    /// Asks for the parked answer to the request with this id.
+    pub(super) fn fetch(&self, id: u64, room: Option<ReplyCharge>) {
+        if !self.has_ended.get() {
+            self.fetches.borrow_mut().push((id, room));
+            self.wake.raise();
+        }
+    }
+
     /// Sends requests and receives answers until the connection breaks or is no longer needed, for example because the other node has
     /// left the cluster.
-    async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), LinkError> {
+    async fn run(self: &Rc<Self>, node: &Node, mut socket: Socket) -> Result<(), LinkError> {
         let mut parser = RequestParser::new(LIMITS);
         let mut fragments = FrameAssembler::default();
         let mut missing = 0;
@@ -325,6 +355,15 @@ impl PeerLink {
     /// Writes the queued requests to the socket. Returns true if requests are left and the socket would take more at once.
     fn give(&self, socket: &mut Socket) -> Result<bool, LinkError> {
         let mut state = self.state.borrow_mut();
+        for (id, room) in self.fetches.take() {
+            if let Some(request) = state.pending.get_mut(id) {
+                (request.is_parked, request.room) = (false, room.map(Box::new));
+                request.deadline = clock::boot_millis() + request.timeout_ms;
+            }
+            state
+                .output
+                .add_control(|out| write_request(out, [b"FETCH", id.to_string().as_bytes()]));
+        }
         if state.output.has_long() {
             // A long frame may take any time: its age is that of its last fragment.
             state.stamp(clock::boot_millis());
@@ -365,7 +404,7 @@ impl PeerLink {
     /// Handles all complete messages from the other node in `input`. Returns the minimum number of bytes that the next message still
     /// lacks.
     fn take_answers(
-        &self,
+        self: &Rc<Self>,
         input: &mut BytesMut,
         parser: &mut RequestParser,
         mut fragments: Option<&mut FrameAssembler>,
@@ -406,7 +445,7 @@ impl PeerLink {
 
     /// Handles one RESP message from the other node, usually by passing it to the handler of the request that it answers. Returns
     /// `None` if the message is invalid.
-    fn take_answer(&self, args: Args<'_>) -> Option<()> {
+    fn take_answer(self: &Rc<Self>, args: Args<'_>) -> Option<()> {
         match args.name() {
             b"UNACKED" => {
                 let reason =
@@ -423,6 +462,18 @@ impl PeerLink {
                 let delay = DelayFrame::decode(args)?;
                 if let Some(request) = self.state.borrow_mut().pending.get_mut(delay.id) {
                     request.delay = Some(Box::new(delay));
+                }
+            }
+            b"LARGE" => {
+                let id = number(args.get(1)?)?;
+                let (index, bytes) = (number(args.get(2)?)?, number(args.get(3)?)?);
+                let answer = LargeAnswer { link: Rc::clone(self), id, index, bytes, room: None };
+                let request = self.state.borrow_mut().pending.get_mut(id).map(|request| {
+                    request.is_parked = true;
+                    (Rc::clone(&request.handler), request.token)
+                });
+                if let Some((handler, token)) = request {
+                    handler.parked(token, answer);
                 }
             }
             b"ALIVE" => {}

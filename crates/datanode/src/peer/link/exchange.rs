@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::client::PeerLink;
 use super::handler::{LinkResponse, ResponseHandler};
+use super::large_answer::LargeAnswer;
 use super::wire::forward::ForwardResult;
 use crate::state::stall::Stall;
 use crate::state::stats::Completion;
@@ -41,9 +42,12 @@ pub(crate) enum PeerResponse {
 struct ResponseCollector {
     parts: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
-    is_long_poll: bool,
+    /// Set for a long poll. It decides when a parked answer is fetched.
+    on_parked: Option<OnParked>,
     is_repeatable: bool,
 }
+
+type OnParked = Box<dyn Fn(LargeAnswer)>;
 
 /// A request that was sent to another node. Dropping this value tells that node to stop working on the request.
 pub(crate) struct PendingResponse(oneshot::Receiver<PeerResponse>);
@@ -68,7 +72,7 @@ pub(crate) fn exchange(
     is_repeatable: bool,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
-    send(link, deadline, false, is_repeatable, encode)
+    send(link, deadline, None, is_repeatable, encode)
 }
 
 /// Sends a request like [`exchange`], for a command such as BLPOP that is meant to wait at the other node.
@@ -76,22 +80,23 @@ pub(crate) fn long_poll(
     link: &PeerLink,
     deadline: u64,
     is_repeatable: bool,
+    on_parked: impl Fn(LargeAnswer) + 'static,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
-    send(link, deadline, true, is_repeatable, encode)
+    send(link, deadline, Some(Box::new(on_parked)), is_repeatable, encode)
 }
 
 fn send(
     link: &PeerLink,
     deadline: u64,
-    is_long_poll: bool,
+    on_parked: Option<OnParked>,
     is_repeatable: bool,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
     let (sender, receiver) = oneshot::channel();
     let done = RefCell::new(Some(sender));
     let exchange =
-        Rc::new(ResponseCollector { parts: RefCell::default(), done, is_long_poll, is_repeatable });
+        Rc::new(ResponseCollector { parts: RefCell::default(), done, on_parked, is_repeatable });
     let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
     if let Err(error) = link.ask((handler, 0), clock::boot_millis(), deadline, encode) {
         exchange.answered(0, LinkResponse::Unsent(&error.to_string()));
@@ -101,7 +106,13 @@ fn send(
 
 impl ResponseHandler for ResponseCollector {
     fn is_long_poll(&self) -> bool {
-        self.is_long_poll
+        self.on_parked.is_some()
+    }
+
+    fn parked(self: Rc<Self>, _: usize, answer: LargeAnswer) {
+        if let Some(on_parked) = &self.on_parked {
+            on_parked(answer);
+        }
     }
 
     fn is_repeatable(&self, _: usize) -> bool {
@@ -124,12 +135,7 @@ impl ResponseHandler for ResponseCollector {
                 Some(ForwardResult::Deferred) => return false,
                 Some(ForwardResult::Stalled(stall)) => PeerResponse::Stalled(stall),
                 Some(ForwardResult::Overloaded) => PeerResponse::Overloaded,
-                Some(
-                    ForwardResult::NotOwner
-                    | ForwardResult::Again
-                    | ForwardResult::NeedsCredit(_)
-                    | ForwardResult::Malformed,
-                )
+                Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
                 | None => PeerResponse::NotOwner,
             },
             LinkResponse::Answer(part) => {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use annulet_resp::{Args, write_request};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::wire::{DIGITS_MAX, LIMITS, decimal};
 use crate::util::parse::number;
@@ -39,7 +39,7 @@ pub(crate) struct FrameWriter {
 struct LargeFrame {
     id: u64,
     /// The unsent bytes, in their original buffers to avoid a copy. No buffer is empty.
-    buffers: VecDeque<BytesMut>,
+    buffers: VecDeque<Bytes>,
     /// The total number of bytes in `buffers`.
     len: usize,
     /// Whether the first fragment has been sent.
@@ -67,7 +67,7 @@ impl FrameWriter {
         if length <= FRAGMENT_BYTES && !self.long.iter().any(|long| long.id == id) {
             return written;
         }
-        let bytes = self.short.split_off(start);
+        let bytes = self.short.split_off(start).freeze();
         self.add_long(id, bytes);
         if length > FRAGMENT_BYTES {
             // The short frames must not keep the memory of the long one alive.
@@ -87,7 +87,7 @@ impl FrameWriter {
     }
 
     /// Queues one message that is the concatenation of `buffers`. If a buffer is longer than one fragment, the buffers are not copied.
-    pub(crate) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
+    pub(crate) fn add_vectored(&mut self, id: u64, buffers: Vec<Bytes>) {
         if buffers.iter().any(|buffer| buffer.len() > FRAGMENT_BYTES) {
             buffers.into_iter().for_each(|buffer| self.add_long(id, buffer));
         } else {
@@ -95,7 +95,7 @@ impl FrameWriter {
         }
     }
 
-    fn add_long(&mut self, id: u64, bytes: BytesMut) {
+    fn add_long(&mut self, id: u64, bytes: Bytes) {
         let len = bytes.len();
         self.long_bytes += len;
         match self.long.iter_mut().find(|long| long.id == id) {
@@ -254,7 +254,10 @@ mod tests {
         let mut outgoing = FrameWriter::default();
         let mut incoming = FrameAssembler::default();
         for whole in [frame(b's', 30), frame(b'l', 3 * FRAGMENT_BYTES)] {
-            outgoing.add_vectored(1, [&whole[..9], &whole[9..], &[]].map(BytesMut::from));
+            outgoing.add_vectored(
+                1,
+                [&whole[..9], &whole[9..], &[]].map(Bytes::copy_from_slice).into(),
+            );
             assert!(pass(&mut outgoing, &mut incoming, 9) == [whole]);
             assert_eq!(outgoing.len(), 0);
         }

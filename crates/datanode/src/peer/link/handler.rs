@@ -1,5 +1,8 @@
 //! The interface through which a link hands the answers of another node to the code that has asked.
 
+use std::rc::Rc;
+
+use super::large_answer::LargeAnswer;
 use super::wire::AnswerFrame;
 use super::wire::forward::ForwardResponse;
 
@@ -23,6 +26,9 @@ pub(crate) trait ResponseHandler {
     /// Handles an answer to the request that was sent with this `token`. Returns true if the request is finished, and false if more
     /// answers will come.
     fn answered(&self, token: usize, answer: LinkResponse<'_>) -> bool;
+
+    /// Lets the handler decide when a parked answer is fetched. The request has no deadline until then.
+    fn parked(self: Rc<Self>, _token: usize, _answer: LargeAnswer) {}
 
     /// Tells the handler that a partial answer has restarted the timeout of a request. `now_ms` is the time since boot.
     fn note_progress(&self, _token: usize, _now_ms: u64) {}

@@ -13,10 +13,12 @@
 //! | `RES` header, table, replies | receiver | states the outcome of each command; also declines or fails any other request |
 //! | `UNACKED id may-fail-over` | receiver | says that the commands may have run, but a replica or the disk has not acknowledged them |
 //! | `DELAY id ms cause node` | receiver | says why the next answer to a `FWD` or `CALL` is late |
-//! | `BLOCK id db resp since random waited budget-ms version request [ids [tracker]]` | sender | forwards a blocking command |
+//! | `BLOCK id db resp since random waited budget-ms version window request [ids [tracker]]` | sender | forwards a blocking command |
 //! | `MESSAGES id header records` | sender | carries pub/sub messages and subscription counts |
 //! | `CALL id name body` | sender | carries any other request, as a [serialized type](crate::peer::requests) |
 //! | `ANSWER id more\|last body` | receiver | answers `BLOCK`, `MESSAGES` or `CALL` |
+//! | `LARGE id index bytes` | receiver | says that the rest of the answer to a `FWD` or `BLOCK` is parked, because it exceeds the window |
+//! | `FETCH id` | sender | asks for the parked answer; exactly one follows each `LARGE` |
 //! | `PROBE` | sender | asks whether the receiver is alive |
 //! | `ALIVE id incarnation [stopping]` | receiver | answers `PROBE` |
 //! | `TIME ms` | both | says when the next requests were sent, or corrects the sender's [clock](super::expiry) |
@@ -31,7 +33,7 @@ use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_resp::{Args, Limits, OwnedArgs, Progress, RequestParser};
 use annulet_ring::{Incarnation, NodeId, NodeRef};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use crate::state::stats::{Cause, CauseKind};
 use crate::util::parse::number;
@@ -199,6 +201,17 @@ impl<'a> AnswerFrame<'a> {
             out,
             [b"ANSWER", decimal(&mut digits, self.id), part, self.body],
         );
+    }
+
+    /// Returns the last part of an answer without copying its `body`.
+    pub(crate) fn last_with(id: u64, body: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
+        let mut frame: Vec<Bytes> = body.into_iter().collect();
+        let (id, length) = (id.to_string(), frame.iter().map(Bytes::len).sum::<usize>());
+        let head =
+            format!("*4\r\n$6\r\nANSWER\r\n${}\r\n{id}\r\n$4\r\nlast\r\n${length}\r\n", id.len());
+        frame.insert(0, head.into());
+        frame.push(Bytes::from_static(b"\r\n"));
+        frame
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {

@@ -36,7 +36,7 @@ fn the_example_in_the_protocol_document_is_what_a_node_sends() {
     assert_eq!(encode(&part), b"\x0b10923-16383\x00\x05\x01\x00\x00\x00a");
 }
 
-/// Checks that a body of protocol 26 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
+/// Checks that a body of protocol 27 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
 #[track_caller]
 fn check_body<T: Serialize + DeserializeOwned>(name: &str, body: &[u8]) {
     let value: T = decode(body).expect(name);
@@ -52,7 +52,7 @@ fn check_call<R: PeerRequest>(request: &[u8], response: &[u8]) {
 }
 
 #[test]
-fn the_requests_and_responses_of_protocol_26_keep_their_meaning() {
+fn the_requests_and_responses_of_protocol_27_keep_their_meaning() {
     let result = b"\x04\x05\x01\0\0\0k";
     check_call::<Gather>(
         b"\x11\x04\x031-2\x64\x0b*1\r\n$1\r\nx\r\n",

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use annulet_commands::{BlockingSpec, DatabaseAccess, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
@@ -14,7 +15,7 @@ use annulet_ring::Slot;
 use annulet_store::Db;
 use bytes::BytesMut;
 
-use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
+use crate::blocked_clients::{ArrivalOrder, BlockedRequest, SHARED_REPLY_BYTES_MIN};
 use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, WaitOutcome};
@@ -24,10 +25,12 @@ use crate::peer::{POP_LEASE_END_MS, PeerResponse, long_poll};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::features::{BlockedCall, RemoteWait};
+use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
-use crate::session::routing::backpressure::wait_for_credit;
+use crate::session::routing::large_reply;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
 use crate::state::stats::CauseKind;
@@ -71,21 +74,38 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             let keys: Vec<_> = spec.keys.positions(args).map(|at| args.at(at)).collect();
             shared.node.pubsub.broker.track_reported(shared.client_id, Some(&keys));
         }
-        ended
+        match ended? {
+            Some(reply) if reply.len() < SHARED_REPLY_BYTES_MIN => out.extend_from_slice(&reply),
+            Some(reply) => attach(shared, command.reply_index, reply).await,
+            None => {}
+        }
+        Ok(())
     });
     shared.add_barrier_bytes(call_bytes + keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
 }
 
+/// Gives a reply to the socket without a copy, because other clients may be sending the same reply.
+async fn attach(shared: &ConnectionState, reply_index: ReplyIndex, reply: Arc<Vec<u8>>) {
+    let attached = shared.on_connection(move |connection| {
+        let mut replies = connection.shared.replies.borrow_mut();
+        if replies.is_awaited(reply_index) {
+            replies.drain_into(&mut connection.socket.output);
+            connection.socket.reply(connection.session.version).shared_raw(&reply, 0..reply.len());
+        }
+    });
+    attached.await;
+}
+
 /// Runs a blocking command until it has a reply, times out or is cancelled. The command is tried at least once, however short
-/// its timeout is.
+/// its timeout is. Returns the reply of the owner, or else writes a null to `out` if the command has timed out.
 ///
 /// If the response to a poll is lost, `lease_end_ms` is set to the time since boot from which that poll can take no element.
 async fn run(
-    shared: &ConnectionState,
+    shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
     lease_end_ms: &Cell<u64>,
     out: &mut BytesMut,
-) -> Result<(), Error> {
+) -> Result<Option<Arc<Vec<u8>>>, Error> {
     let RequestHead { spec, mut db, .. } = command.head;
     let mut slot = slot_of(command, db)?;
     let since = (clock::unix_micros(), random::u64());
@@ -104,18 +124,12 @@ async fn run(
     // Only a turn that lasts until the deadline proves that no element has come: an earlier one may have ended at a replaced owner.
     let mut has_run = false;
     let mut is_timed_out = false;
-    let mut is_declined = false;
     loop {
-        // The command keeps reserved credit only for one attempt, in which it does not block.
-        let was_declined = std::mem::take(&mut is_declined);
-        if !was_declined {
-            shared.release_reservation();
-        }
         let now = clock::boot_millis();
         // This is checked after `begin_blocking`. An earlier close shows here, and a later close cancels the wait.
         if shared.client.is_closing() {
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
-            return Ok(());
+            return Ok(None);
         }
         // The wait goes on after a switch of the database's mode, unless a lost attempt may have taken an element in the old mode.
         let current = shared.node.memory.commands.databases.current(db);
@@ -125,10 +139,9 @@ async fn run(
         }
         if ends_with_null(shared, command, blocking.unblocked(), is_timed_out)? {
             Reply::new(out, command.head.version).null_array();
-            return Ok(());
+            return Ok(None);
         }
         let turn_ms = match spec.run {
-            _ if was_declined => 0,
             // A retry returns at once, so that the command is no longer in doubt while it waits.
             _ if shared.local_retry(command.reply_index).is_some() => 0,
             // The first poll returns at once with the ID that `$` stands for. A retry after a broken link or a failover needs it.
@@ -142,15 +155,8 @@ async fn run(
             ask(shared, command, turn, args.clone(), cancellation, &mut retry, lease_end_ms).await;
         match exclude_blocked_time(shared, outcome, slot, now)? {
             WaitOutcome::Reply(done) => {
-                (*command.report.borrow_mut(), *out) = (done.report, done.reply);
-                return Ok(());
-            }
-            WaitOutcome::NeedsCredit(bytes) => {
-                // A client that has hung up before still gets an element that is there already, if there is room for it.
-                (has_run, is_failing, is_declined) =
-                    (has_run || spec.is_write() && !shared.has_hung_up(), false, true);
-                await_credit(shared, command, bytes, cancellation).await?;
-                retry.renew();
+                *command.report.borrow_mut() = done.report;
+                return Ok(Some(done.reply));
             }
             WaitOutcome::Again(_) | WaitOutcome::NotRun if shared.has_hung_up() => {
                 shared.client.close()
@@ -199,21 +205,6 @@ fn exclude_blocked_time(
         shared.node.stats.delays.note(CauseKind::Node, owner, began_ms + blocked_micros / 1000);
     }
     outcome
-}
-
-/// Waits until a declined command has its credit of `bytes`, or until it is cancelled.
-async fn await_credit(
-    shared: &ConnectionState,
-    command: &BarrierCommand,
-    bytes: u32,
-    cancellation: &Cancellation,
-) -> Result<(), Error> {
-    tokio::select! {
-        biased;
-        // An earlier hang-up has only cancelled the wait for an element.
-        () = cancellation.cancelled(), if !shared.has_hung_up() => Ok(()),
-        waited = wait_for_credit(shared, command.reply_index, bytes, || false) => waited,
-    }
 }
 
 /// Returns whether a command ends without another attempt, because it has timed out or was `unblocked` by CLIENT UNBLOCK.
@@ -288,7 +279,7 @@ struct LongPoll {
 /// Runs one long poll: lets a command such as BLPOP wait for data for at most `budget_ms` milliseconds, on the node that owns its
 /// slot. That may be this node.
 async fn ask(
-    shared: &ConnectionState,
+    shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
     LongPoll { db, slot, since, has_waited, budget_ms }: LongPoll,
     args: OwnedArgs,
@@ -297,7 +288,6 @@ async fn ask(
     lease_end_ms: &Cell<u64>,
 ) -> Result<WaitOutcome, Error> {
     let head = RequestHead { db, ..command.head };
-    let reply_credit = shared.blocked_credit(command.reply_index);
     let view = shared.node.topology.view();
     if view.owner(slot) == Some(&shared.node.topology.me()) {
         let RequestHead { spec, db, version } = head;
@@ -311,7 +301,6 @@ async fn ask(
             has_waited,
             origin: None,
             routed_by: NOT_FORWARDED,
-            reply_credit,
             tracker_id: shared.tracker_id.get(),
             dedup: shared.local_retry(command.reply_index),
             cancellation,
@@ -332,7 +321,12 @@ async fn ask(
     let sent = shared.send_time();
     let ids = shared.encode_ids(sent, std::iter::once(command.reply_index));
     let is_repeatable = shared.retries_writes_on_silence() || !head.spec.is_write();
-    let answer = long_poll(&route.owner, deadline, is_repeatable, |id, out| {
+    // The command may wait for hours, while more clients come and keys take the free memory. So its window is small.
+    shared.update_window();
+    let window_bytes = shared.frame_window(1).min(LARGE_REPLY_BYTES as u32);
+    let (client, reply_index) = (Rc::clone(shared), command.reply_index);
+    let on_parked = move |answer| large_reply::fetch(&client, reply_index, 1, answer);
+    let answer = long_poll(&route.owner, deadline, is_repeatable, on_parked, |id, out| {
         request_id = id;
         BlockRequest {
             id,
@@ -342,7 +336,7 @@ async fn ask(
             has_waited,
             budget_ms,
             topology: route.topology,
-            reply_credit,
+            window_bytes,
             request: &request,
             ids: &ids,
             tracker_id: shared.tracker_id.get(),
@@ -352,8 +346,12 @@ async fn ask(
     let wait = RemoteWait { link: route.owner, id: request_id };
     match await_remote(shared, wait, answer.response(), cancellation).await {
         PeerResponse::Answer(parts) => {
-            let result = parts.first().and_then(|result| decode_outcome(result));
-            Ok(result.unwrap_or(WaitOutcome::NotRun))
+            Ok(match parts.first().and_then(|result| decode_outcome(result)) {
+                Some(WaitOutcome::Reply(done)) => {
+                    WaitOutcome::Reply(shared.node.blocked.share(head.spec, done))
+                }
+                outcome => outcome.unwrap_or(WaitOutcome::NotRun),
+            })
         }
         PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
             // The link is closed, or has queued a `DROP` for the poll, which its later timestamps cannot overtake.

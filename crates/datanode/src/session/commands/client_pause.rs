@@ -73,7 +73,7 @@ pub(crate) fn note_end(connection: &Connection) {
 #[inline]
 fn is_writing(connection: &Connection) -> bool {
     let shared = &connection.shared;
-    connection.has_written && shared.has_any_queued()
+    shared.has_written.get() && shared.has_any_queued()
         || shared.barrier.is_writing.get() && !shared.blocking.is_blocked.get()
 }
 

@@ -12,7 +12,6 @@ use tokio::sync::{Notify, Semaphore};
 use super::Connection;
 use super::order::CommandOrder;
 use super::replies::ReplyBuffers;
-use super::reply_sizes::ReplySizes;
 use super::routes::RouteTable;
 use crate::peer::PeerLink;
 use crate::util::notify::Signal;
@@ -90,7 +89,6 @@ pub(crate) struct WatchedKeys {
 #[derive(Default)]
 pub(crate) struct WorkerRouting {
     pub(crate) routes: RefCell<RouteTable>,
-    pub(crate) reply_sizes: RefCell<ReplySizes>,
     pub(super) spare_orders: Pool<Box<CommandOrder<Rc<PeerLink>>>>,
     pub(super) spare_replies: Pool<ReplyBuffers>,
 }
@@ -188,8 +186,6 @@ pub(super) struct ClosingState {
     /// True once the client has closed its sending side. Commands such as BLPOP no longer block after that, because their replies
     /// might never be read.
     pub(super) has_hung_up: Cell<bool>,
-    /// True if a wait for [credit](super::credit) was given up, because the client has left or the node stops. The remaining commands then fail.
-    pub(super) has_given_up: Cell<bool>,
     /// True once the connection has ended. Commands that still run need no reply.
     pub(super) is_abandoned: Cell<bool>,
     /// Wakes the tasks that wait for the end of the connection.

@@ -39,8 +39,6 @@ pub(crate) struct SentCommand {
     pub(crate) settled: bool,
     /// True if the command is sent in a coalesced frame, together with identical reads. It is then left out of its own frame's message.
     pub(crate) is_coalesced: bool,
-    /// True if the length of the reply is to be remembered, because the read had duplicates.
-    pub(crate) is_measured: bool,
 }
 
 /// A batch of one connection's commands that are forwarded to another node together. They all have the same slot owner, database
@@ -66,10 +64,8 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) retryable_since: Option<SendTime>,
     /// True if every command of this batch is a read that [may be coalesced](Spec::is_coalescable).
     pub(crate) only_reads: bool,
-    /// The [credit](super::credit) for the frame's replies in bytes. It is set when the frame is sent.
-    pub(crate) credit: u32,
-    /// The credit in bytes that is booked for the frame. A reservation is not part of it.
-    pub(super) booked_bytes: usize,
+    /// The window for the frame's replies in bytes. It is set when the frame is sent.
+    pub(crate) window_bytes: u32,
     /// The time at which a batch of reads was given to its link, in milliseconds since boot. It is cleared at the first response,
     /// so that the round trip is measured once.
     pub(crate) timed_since_ms: Option<u64>,
@@ -111,8 +107,7 @@ impl<O> ForwardFrame<O> {
             sent: false,
             retryable_since: None,
             only_reads: true,
-            credit: 0,
-            booked_bytes: 0,
+            window_bytes: 0,
             timed_since_ms: None,
             coalesced: 0,
             coalesced_reply_bytes: 0,
@@ -155,7 +150,6 @@ impl<O> ForwardFrame<O> {
             arrival_ms,
             settled: false,
             is_coalesced: false,
-            is_measured: false,
         });
         self.unsettled += 1;
         self.only_reads &= head.spec.is_coalescable();

@@ -71,8 +71,6 @@ pub(crate) struct CommandOrder<O> {
     /// The batches of commands to forward that have not been sent yet and can take more commands, oldest first.
     open: VecDeque<FrameId>,
     in_flight: usize,
-    /// The credit in bytes that is booked for the frames in flight.
-    booked_bytes: usize,
     /// The slots whose first queued command can be tried.
     ready: VecDeque<Slot>,
     /// The slots whose first queued command could not run, and waits for a retry.
@@ -94,7 +92,6 @@ impl<O> Default for CommandOrder<O> {
             latest_frames: Vec::new(),
             open: VecDeque::new(),
             in_flight: 0,
-            booked_bytes: 0,
             ready: VecDeque::new(),
             stalled: Vec::new(),
             newly_stalled: false,
@@ -206,14 +203,6 @@ impl<O: PartialEq> CommandOrder<O> {
             slot_queue.insert(Rc::clone(&command));
         }
         None
-    }
-
-    /// Notes why the first command in the queue of `slot` has not run, if there is such a command.
-    pub(crate) fn set_wait_reason(&mut self, slot: Slot, reason: WaitReason) {
-        if let Some(slot_queue) = self.slot_queues.get_mut(&slot).filter(|it| it.first().is_some())
-        {
-            slot_queue.set_wait_reason(reason);
-        }
     }
 
     /// Prepares this value for use by another connection, after all commands have been answered. Returns its memory in bytes.
@@ -367,11 +356,6 @@ impl<O: PartialEq> CommandOrder<O> {
         self.frames.get_mut(id)?.as_mut()
     }
 
-    /// Returns whether exactly one slot has a queue.
-    pub(crate) fn has_one_slot(&self) -> bool {
-        self.slot_queues.len() == 1
-    }
-
     /// Returns how many unsettled commands on `slot` are in a frame.
     pub(crate) fn forwarded_on(&self, slot: Slot) -> usize {
         match self.slot_queues.get(&slot).map(|it| &it.state) {
@@ -456,7 +440,7 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Removes a frame whose commands are all settled, and keeps its buffers if they are small.
     fn end_frame(&mut self, id: FrameId) {
-        let frame = self.frames[id].take().inspect(|it| self.booked_bytes -= it.booked_bytes);
+        let frame = self.frames[id].take();
         let buffers = frame.map(ForwardFrame::into_buffers);
         let buffers = buffers.filter(|it| self.spare_bytes + it.memory_bytes() <= SPARE_BYTES_MAX);
         let buffers = buffers.unwrap_or_default();
@@ -487,19 +471,13 @@ impl<O: PartialEq> CommandOrder<O> {
         self.newly_stalled = true;
     }
 
-    /// Lets a command be tried again after its task has ended without running it. With a `wait_reason`, the command waits for a retry.
+    /// Lets a command be tried again after its task has ended without running it.
     /// `progress_ms` is when the task last made progress.
-    pub(crate) fn put_back(
-        &mut self,
-        command: &Rc<PendingCommand>,
-        wait_reason: Option<WaitReason>,
-        progress_ms: u64,
-    ) {
+    pub(crate) fn put_back(&mut self, command: &Rc<PendingCommand>, progress_ms: u64) {
         self.end_lone();
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
                 slot_queue.insert(Rc::clone(command));
-                wait_reason.iter().for_each(|it| slot_queue.set_wait_reason(it.clone()));
             }
             self.free(*slot, progress_ms);
         }

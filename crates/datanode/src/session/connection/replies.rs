@@ -143,6 +143,11 @@ impl ReplyQueue {
         reply_index.0 == self.left
     }
 
+    /// Returns whether all replies before the one at `reply_index` are ready, and the client has not turned that reply off.
+    pub(crate) fn is_awaited(&self, reply_index: ReplyIndex) -> bool {
+        self.is_next(reply_index) && self.segments.front() == Some(&Segment::Waiting)
+    }
+
     /// Appends a reply that is ready to the end of the queue.
     #[cfg(test)]
     pub(crate) fn push(&mut self, reply: &[u8]) {
@@ -202,10 +207,7 @@ impl ReplyQueue {
     /// Replaces a reserved placeholder with the finished reply, as [`fill`](Self::fill) does. Avoids a copy if the reply is the next
     /// to be sent.
     pub(crate) fn fill_owned(&mut self, reply_index: ReplyIndex, mut reply: BytesMut) {
-        if self.is_next(reply_index)
-            && self.front.is_empty()
-            && self.segments.front() == Some(&Segment::Waiting)
-        {
+        if self.is_awaited(reply_index) && self.front.is_empty() {
             std::mem::swap(&mut self.front, &mut reply);
         }
         self.fill(reply_index, &reply);

@@ -13,7 +13,6 @@ use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
-use super::credit::ConnectionCredit;
 use super::failover::InDoubtRequests;
 use super::features::{
     BarrierState, BlockingState, ClosingState, Cork, OutputState, RoutingState, WatchedKeys,
@@ -24,6 +23,7 @@ use super::latency::RequestTimes;
 use super::order::{CommandOrder, PendingCommand};
 use super::replies::{ReplyIndex, ReplyQueue};
 use super::unconfirmed_writes::WriteTrackers;
+use super::window::ReplyWindow;
 use super::{Connection, routes};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
@@ -35,7 +35,7 @@ use crate::peer::PeerLink;
 use crate::peer::requests::Peers;
 use crate::session::retry::WaitReason;
 use crate::state::clients::Client;
-use crate::state::clients::reply_credit::{ALLOWANCE_BYTES_MIN, LARGE_REPLY_BYTES};
+use crate::state::clients::reply_room::WINDOW_BYTES_MIN;
 use crate::state::stall::Stall;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
@@ -76,7 +76,10 @@ pub(crate) struct ConnectionState {
     /// The forwarded commands whose responses were lost, so that they may or may not have run.
     pub(crate) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
     pub(crate) times: RequestTimes,
-    pub(super) credit: ConnectionCredit,
+    pub(crate) window: ReplyWindow,
+    /// True if the client has sent a write command whose reply may not have been sent yet. It is cleared once all replies have been
+    /// sent and no transaction is open.
+    pub(crate) has_written: Cell<bool>,
     pub(crate) routing: RoutingState,
     pub(crate) output: OutputState,
     pub(crate) barrier: BarrierState,
@@ -117,7 +120,8 @@ impl ConnectionState {
             order: RefCell::default(),
             in_doubt: RefCell::default(),
             times: RequestTimes::default(),
-            credit: ConnectionCredit::default(),
+            window: ReplyWindow::default(),
+            has_written: Cell::new(false),
             output: OutputState::default(),
             barrier: BarrierState::default(),
             blocking: BlockingState::default(),
@@ -142,12 +146,6 @@ impl ConnectionState {
     #[inline]
     fn queued(&self) -> (usize, usize) {
         self.order.borrow().as_ref().map_or((0, 0), |order| (order.len(), order.bytes()))
-    }
-
-    /// Returns the credit in bytes that is booked for the frames in flight.
-    #[inline]
-    pub(super) fn frame_credit_bytes(&self) -> usize {
-        self.order.borrow().as_ref().map_or(0, |order| order.booked_bytes())
     }
 
     /// Returns whether some command has been forwarded, runs as a task or waits for its slots.
@@ -222,14 +220,12 @@ impl ConnectionState {
 
     /// Returns whether the connection's unfinished commands may still run after the client has disconnected. A [pop](Spec::may_pop)
     /// such as LPOP must not run, because the popped data would be lost. A write that waits for a retry must not run either, because
-    /// it could overwrite a later write that the same client sends on a new connection. Commands that need a reservation would delay other clients.
+    /// it could overwrite a later write that the same client sends on a new connection.
     ///
     /// Commands that only wait for read leases are the exception. Without the near cache they would have run already, so they
     /// count like commands that are on their way to another node.
     pub(crate) fn may_outlive_client(&self) -> bool {
-        let is_unsafe = self.routing.has_queued_pop.get()
-            || self.routing.is_retrying.get()
-            || self.uses_reservation();
+        let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
         !self.blocking.is_blocked.get()
             && (!is_unsafe || !self.has_any_queued() || self.only_awaits_recalls())
     }
@@ -247,8 +243,6 @@ impl ConnectionState {
         self.cancel_wait();
         self.finish_all_runs();
         self.closing.is_abandoned.set(true);
-        // Other connections may queue behind this one.
-        self.release_reservation();
         self.closing.abandoned.notify_waiters();
         self.routing.stalled.raise();
     }
@@ -369,8 +363,7 @@ impl ConnectionState {
         } else {
             replies.ready_bytes()
         };
-        let limit = (self.node.clients.buffer_bytes_max() / 4).min(super::OUTPUT_BYTES_MAX);
-        self.output.unsent_bytes.get() + ready <= limit
+        self.output.unsent_bytes.get() + ready < self.unread_bytes_max()
     }
 
     /// Counts a request of this connection in the statistics. It is called once per request, when the reply is final.
@@ -437,15 +430,6 @@ impl ConnectionState {
         self.output.unsent_bytes.get() + self.replies.borrow().front_bytes()
     }
 
-    /// Returns whether all replies before this one are ready and, if memory is short, nearly all read.
-    ///
-    /// With enough memory, a command must not wait for the client to read. The connection may then have stopped reading, and some clients
-    /// read only after they have sent all of their requests.
-    pub(crate) fn is_read_next(&self, reply_index: ReplyIndex) -> bool {
-        self.replies.borrow().is_next(reply_index)
-            && (self.owed_bytes() < LARGE_REPLY_BYTES || !self.node.clients.is_memory_short())
-    }
-
     /// Returns whether the connection may queue one more command, within its own limits and the node-wide limit on queued commands.
     ///
     /// A connection with no queued command is exempt from the node-wide limit, because nothing would wake it to try again. Otherwise,
@@ -459,7 +443,7 @@ impl ConnectionState {
         let (commands, bytes) = self.queued();
         self.waiting() < commands_max
             && (bytes == 0
-                || self.expects_credit_for(commands)
+                || self.fits_window(commands)
                     && bytes_fit(bytes)
                     && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
@@ -521,9 +505,7 @@ impl ConnectionState {
             let buffers = replies.take_buffers();
             let bytes = buffers.memory_bytes();
             worker.spare_replies.put(buffers, bytes);
-        } else if replies.memory_bytes() > ALLOWANCE_BYTES_MIN
-            && self.node.clients.is_memory_short()
-        {
+        } else if replies.memory_bytes() > WINDOW_BYTES_MIN && self.node.clients.is_memory_short() {
             replies.shrink();
         }
     }
@@ -560,9 +542,8 @@ pub(crate) fn encode(error: &Error) -> BytesMut {
 }
 
 impl Drop for ConnectionState {
-    /// Subtracts the connection's unfinished commands and its credit from the node's counters.
+    /// Subtracts the connection's unfinished commands from the node's counters.
     fn drop(&mut self) {
         self.count_as((0, 0));
-        self.set_booked(0);
     }
 }

@@ -1,37 +1,26 @@
 //! Limits the memory of a connection's replies from other nodes, by pausing its forwarded commands.
 //!
-//! The replies to commands that have already been forwarded come on top of these limits. Their [credit](crate::session::connection::credit)
+//! The replies to commands that have already been forwarded come on top of these limits. Their [window](crate::state::clients::reply_room)
 //! limits them.
 
-use std::time::Duration;
-
 use annulet_net::clock;
-use annulet_resp::Error;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-use crate::session::connection::credit::wait_given_up;
 use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
 
-/// Forwarding pauses while this many bytes of replies wait for the client to read them.
-const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The limit on the replies that have arrived out of order, and wait for an earlier reply.
-const OUT_OF_ORDER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// In a long pipeline, at most this many reads of several slots, such as MGET, are forwarded at a time.
 const SPLIT_READS_MAX: usize = 32;
-/// How often a command that waits for its client checks whether memory is still short.
-const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The commands of a connection that may be forwarded now.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SendWindow {
     /// All commands may be forwarded.
     Open,
-    /// Only the command with this reply index may be forwarded. Either many replies wait behind it, or it has reserved credit that no
-    /// other command may use.
+    /// Only the command with this reply index may be forwarded. Either many replies wait behind it, or a reply is parked at its owner.
     Only(ReplyIndex),
     /// The client has to read its replies first.
     Closed,
@@ -41,10 +30,10 @@ impl SendWindow {
     #[inline]
     pub(super) fn of(shared: &ConnectionState) -> Self {
         let replies = shared.replies.borrow();
-        if shared.owed_bytes() >= OWED_BYTES_MAX {
+        if !shared.has_room_at(replies.first_missing()) {
             Self::Closed
-        } else if replies.ready_bytes() - replies.front_bytes() >= OUT_OF_ORDER_BYTES_MAX
-            || shared.reserved_credit().is_some()
+        } else if replies.ready_bytes() - replies.front_bytes() >= 2 * shared.window.bytes.get()
+            || shared.window.parked.get() > 0
         {
             Self::Only(replies.first_missing())
         } else {
@@ -69,29 +58,13 @@ pub(super) fn resume(shared: &ConnectionState) {
 /// Lets the commands continue that have waited for the client to read earlier replies, if it has done so.
 #[cold]
 pub(super) fn resume_local(shared: &ConnectionState) {
-    let has_resumed = shared.order().resume_stalled(|reply_index, reason| match reason {
-        Some(WaitReason::UnreadReplies) => shared.has_room_at(reply_index),
-        Some(WaitReason::NeedsCredit(bytes)) => {
-            has_credit(shared, reply_index, *bytes) != Ok(false)
-        }
-        _ => false,
+    let has_resumed = shared.order().resume_stalled(|reply_index, reason| {
+        reason == Some(&WaitReason::UnreadReplies) && shared.has_room_at(reply_index)
     });
     if has_resumed {
         // The connection's loop has to send the new replies.
         shared.wake.raise();
     }
-}
-
-/// Returns whether a queued command that needs a credit of `bytes` may be tried again.
-///
-/// # Errors
-/// Fails if the connection [has given up](ConnectionState::has_given_up).
-pub(super) fn has_credit(
-    shared: &ConnectionState,
-    reply_index: ReplyIndex,
-    bytes: u32,
-) -> Result<bool, Error> {
-    Ok(shared.has_ample_credit(bytes) || shared.claim_credit(reply_index, bytes)?)
 }
 
 /// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
@@ -106,7 +79,7 @@ fn split_waits(shared: &ConnectionState) -> &SplitWaits {
 }
 
 /// Waits until a reply may have arrived or been sent, or until the connection has ended.
-async fn wait_for_replies(shared: &ConnectionState) {
+pub(super) async fn wait_for_replies(shared: &ConnectionState) {
     // After a reply and after a write to the socket, the connection's loop looks at this flag.
     shared.routing.is_paused.set(true);
     tokio::select! {
@@ -125,7 +98,7 @@ pub(super) async fn wait_for_window<'a>(
 ) -> Option<SendPermit<'a>> {
     let reply_index = command.reply_index;
     let is_admitted = || SendWindow::of(shared).admits(reply_index);
-    // The permits leave each read of a long pipeline a useful part of the credit.
+    // The permits leave each read of a long pipeline a useful part of the window.
     if is_admitted() && (command.head.spec.is_write() || shared.order().len() <= SPLIT_READS_MAX) {
         return Some(SendPermit { _permit: None });
     }
@@ -142,24 +115,4 @@ pub(super) async fn wait_for_window<'a>(
         }
     }
     None
-}
-
-/// Waits until a declined command that runs as a task has its [credit](ConnectionState::claim_credit) of `bytes`, or until it `is_urgent`.
-///
-/// # Errors
-/// Fails if the connection has ended or [has given up](ConnectionState::has_given_up).
-pub(crate) async fn wait_for_credit(
-    shared: &ConnectionState,
-    reply_index: ReplyIndex,
-    bytes: u32,
-    is_urgent: impl Fn() -> bool,
-) -> Result<(), Error> {
-    while !shared.is_abandoned() {
-        if is_urgent() || shared.claim_credit(reply_index, bytes)? {
-            return Ok(());
-        }
-        // Nothing wakes this task when a shortage of memory ends.
-        let _ = tokio::time::timeout(SHORTAGE_CHECK_INTERVAL, wait_for_replies(shared)).await;
-    }
-    Err(wait_given_up())
 }

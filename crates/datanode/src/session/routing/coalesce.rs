@@ -7,8 +7,7 @@
 //! - The commands of a connection on a slot stay in order, because they are still in one frame.
 //! - No client waits for a command that it did not send, because every reader has requested every read in the frame.
 //!
-//! Taking reads out of a pipeline makes its replies arrive out of order, and the connection has to buffer them. So this is done only for
-//! reads whose last replies would fit into their connection's credit.
+//! The copies of a reply count towards the windows of their readers. A read whose copy does not fit is sent on its own.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -18,14 +17,17 @@ use annulet_resp::Version;
 use annulet_store::Db;
 use smallvec::SmallVec;
 
+use super::large_reply;
 use super::response::change;
 use crate::peer::wire::forward::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardResponse, ForwardResult,
 };
-use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
+use crate::peer::{LargeAnswer, LinkResponse, PeerLink, ResponseHandler};
 use crate::session::connection::order::{FrameId, FrameOutcome};
+use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
+use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::stats::{self, CallReport, Lookups};
 
 /// At most this many frames are compared with each other. This limits the memory of the [`Coalescer`].
@@ -78,10 +80,6 @@ struct ReadSequence {
     requests: Range<usize>,
     /// The range of the reads in [`Coalescer::reads`].
     reads: Range<usize>,
-    /// Whether the connection has no unfinished command on another slot.
-    is_only_slot: bool,
-    /// The credit of the connection's frame in bytes.
-    credit: u32,
 }
 
 /// Finds identical reads among outgoing frames. Its buffers are only scratch space.
@@ -135,18 +133,8 @@ impl Coalescer {
         for equal in self.sequences.chunk_by(|a, b| a.link == b.link && key(a) == key(b)) {
             let reads = &self.reads[equal[0].reads.clone()];
             let sent = usize::from(reads[reads.len() - 1].1) + 1;
-            if equal.len() == 1 && reads.len() == sent {
-                continue;
-            }
-            let outgoing = &frames[reads[0].0.frame()];
-            let reply_bytes = largest_reply(outgoing, reads);
-            let fits = |sequence: &&ReadSequence| match reply_bytes {
-                Some(bytes) => bytes * sequence.reads.len() <= sequence.credit as usize,
-                None => sequence.is_only_slot,
-            };
-            let chosen: SmallVec<[&ReadSequence; 32]> = equal.iter().filter(fits).collect();
-            if chosen.iter().map(|it| it.reads.len()).sum::<usize>() > sent {
-                coalesced.extend(self.build_frame(frames, &chosen, sent));
+            if equal.len() > 1 || reads.len() > sent {
+                coalesced.extend(self.build_frame(frames, equal, sent));
             }
         }
         self.sequences.clear();
@@ -188,8 +176,6 @@ impl Coalescer {
             context: (frame.topology, frame.db, frame.version == Version::Resp3),
             requests: requests_start..self.requests.len(),
             reads: reads_start..self.reads.len(),
-            is_only_slot: order.has_one_slot(),
-            credit: frame.credit,
         });
     }
 
@@ -197,7 +183,7 @@ impl Coalescer {
     fn build_frame(
         &self,
         frames: &[OutgoingFrame],
-        sequences: &[&ReadSequence],
+        sequences: &[ReadSequence],
         count: usize,
     ) -> Option<Rc<CoalescedFrame>> {
         let first = &frames[self.reads[sequences[0].reads.start].0.frame()];
@@ -211,7 +197,7 @@ impl Coalescer {
                 requests: SmallVec::from_slice(&self.requests[sequences[0].requests.clone()]),
                 count,
                 timed_since_ms: Cell::new(None),
-                credit: 0,
+                window_bytes: 0,
                 readers: RefCell::new(Vec::with_capacity(sequences.len())),
             })?;
         for sequence in sequences {
@@ -226,27 +212,12 @@ impl Coalescer {
                 reader.reads.push(CoalescedRead { index: candidate.index() as u8, position });
             }
             frame.coalesced += reads.len();
-            coalesced.credit = coalesced.credit.max(frame.credit);
+            coalesced.window_bytes = coalesced.window_bytes.max(frame.window_bytes);
             coalesced.deadline = coalesced.deadline.max(connection.deadline(frame.since_ms));
             coalesced.readers.get_mut().push(reader);
         }
         Some(Rc::new(coalesced))
     }
-}
-
-/// Returns the length of the largest reply that the `reads` of a sequence have got the last time, or `None` if one of the lengths is not
-/// known. Also marks the reads, so that their next replies are measured.
-fn largest_reply(outgoing: &OutgoingFrame, reads: &[(Candidate, u8)]) -> Option<usize> {
-    let sizes = outgoing.connection.routing.worker.reply_sizes.borrow();
-    let mut order = outgoing.connection.order();
-    let frame = order.frame_mut(outgoing.id)?;
-    let mut largest = Some(0);
-    for identical in reads.chunk_by(|a, b| a.1 == b.1) {
-        let index = identical[0].0.index();
-        frame.commands[index].is_measured = true;
-        largest = largest.zip(sizes.get(frame.db, frame.request(index))).map(|(a, b)| b.max(a));
-    }
-    largest
 }
 
 /// Returns whether reads of a connection may be coalesced at `now_ms`, if their frame has waited since `since_ms`.
@@ -288,8 +259,8 @@ pub(super) struct CoalescedFrame {
     /// The time at which the frame was given to its link, in milliseconds since boot. It is cleared at the first response,
     /// so that the round trip is measured once.
     timed_since_ms: Cell<Option<u64>>,
-    /// The highest credit of a reader in bytes. Each copy of a reply is charged to the credit of its reader.
-    credit: u32,
+    /// The largest window of a reader in bytes.
+    window_bytes: u32,
     /// The connections that still wait for a reply.
     readers: RefCell<Vec<Reader>>,
 }
@@ -301,6 +272,32 @@ struct Reader {
     frame: FrameId,
     /// The unsettled reads, in the order of their requests. A reader is removed when it has none.
     reads: SmallVec<[CoalescedRead; 8]>,
+}
+
+impl Reader {
+    fn reply_index(&self, read: &CoalescedRead) -> Option<ReplyIndex> {
+        Some(self.connection.order().unsettled(self.frame, read.index.into())?.reply_index)
+    }
+
+    /// Returns whether the client reads the reply to the first unsettled read next.
+    fn is_next(&self) -> bool {
+        self.reply_index(&self.reads[0])
+            .is_some_and(|it| self.connection.replies.borrow().is_next(it))
+    }
+
+    /// Queues the unsettled reads again. They are then sent on their own.
+    fn send_again(&self, outcome: &FrameOutcome) {
+        for read in &self.reads {
+            self.reply_index(read).inspect(|it| stop_coalescing(&self.connection, *it));
+            self.connection.order().settle(self.frame, read.index.into(), outcome.clone());
+        }
+        self.connection.wake_unless_corked(true);
+    }
+}
+
+/// Keeps the read at `reply_index`, and all earlier ones, from being coalesced again.
+fn stop_coalescing(connection: &ConnectionState, reply_index: ReplyIndex) {
+    connection.routing.coalesces_from.update(|it| it.max(reply_index.get() + 1));
 }
 
 struct CoalescedRead {
@@ -323,7 +320,8 @@ impl CoalescedFrame {
         let handler = Rc::clone(&self) as Rc<dyn ResponseHandler>;
         let sent = self.link.ask((handler, 0), now_ms, self.deadline, |id, out| {
             ForwardRequest {
-                reply_credit: self.credit,
+                window_bytes: self.window_bytes,
+                priority: (ReplyPriority::Early, 0),
                 id,
                 db: self.db,
                 version: self.version,
@@ -365,15 +363,14 @@ impl CoalescedFrame {
                 let (result, replies) = &mut results[usize::from(read.position)];
                 let Some(frame) = order.frame_mut(*id) else { return false };
                 if let ForwardResult::Reply { reply, .. } = result {
+                    is_full |= frame.coalesced_reply_bytes >= frame.window_bytes as usize;
                     frame.coalesced_reply_bytes += reply.len();
-                    is_full |= frame.coalesced_reply_bytes > frame.credit as usize;
                     *replies += u32::from(!is_full);
                 }
                 // This read is sent again, and may then see a newer value. The connection's later reads on the slot must not
-                // return an older value, so they are sent again too.
-                if is_full {
-                    let behind = frame.commands[index].reply_index.get() + 1;
-                    connection.routing.coalesces_from.update(|it| it.max(behind));
+                // return an older value, so they are sent again too. On its own, a read that has lacked room gets its priority.
+                if is_full || *result == ForwardResult::Overloaded {
+                    stop_coalescing(connection, frame.commands[index].reply_index);
                 }
                 let result = if is_full { ForwardResult::Again } else { *result };
                 connection.settle(&mut order, *id, index, result, received_ms);
@@ -401,13 +398,10 @@ impl CoalescedFrame {
     /// Queues all unsettled reads for a retry. That is safe even if they have run: no write of their connections on this slot has been
     /// sent after them.
     fn retry(&self, reason: &str) {
-        for Reader { connection, frame, reads } in self.readers.take() {
-            connection.tried_at(change(&connection.node));
-            for read in reads {
-                let outcome = FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()));
-                connection.order().settle(frame, read.index.into(), outcome);
-            }
-            connection.wake_unless_corked(true);
+        let outcome = FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()));
+        for reader in self.readers.take() {
+            reader.connection.tried_at(change(&reader.connection.node));
+            reader.send_again(&outcome);
         }
     }
 }
@@ -422,6 +416,19 @@ impl ResponseHandler for CoalescedFrame {
             LinkResponse::Answer(_) => self.retry("unexpected response"),
         }
         self.readers.borrow().is_empty()
+    }
+
+    /// The reply goes only to the readers that wait for nothing else, as far as their copies fit. If there is none, it goes to the first.
+    fn parked(self: Rc<Self>, _token: usize, answer: LargeAnswer) {
+        let mut readers = self.readers.borrow_mut();
+        readers.sort_by_key(|it| !it.is_next());
+        let Some(first) = readers.first() else { return };
+        let fitting = first.connection.node.clients.buffer_bytes_max() / 8 / answer.bytes.max(1);
+        let count = readers.iter().take(fitting).filter(|it| it.is_next()).count().max(1);
+        if let Some(reply_index) = first.reply_index(&first.reads[0]) {
+            large_reply::fetch(&first.connection, reply_index, count, answer);
+        }
+        readers.drain(count..).for_each(|reader| reader.send_again(&FrameOutcome::Again));
     }
 
     fn note_progress(&self, _token: usize, now_ms: u64) {

@@ -25,6 +25,7 @@ use crate::peer::wire::LIMITS;
 use crate::session::connection::order::{AttemptOutcome, Executor, PendingCommand};
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
+use crate::state::stall::Stall;
 use crate::util::notify;
 
 /// The delay before a command is forwarded again to a slot owner that was unreachable or overloaded, in milliseconds. A change of the
@@ -132,10 +133,9 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
             .min(soon + shared.node.settings.initial.forward_timeout_ms / 4),
         WaitReason::NoOwner => shared.deadline(since_ms),
         WaitReason::AwaitingCommit => since_ms + REDIRECT_DELAY_MS,
-        WaitReason::Overloaded
-        | WaitReason::UnreadReplies
-        | WaitReason::NeedsCredit(_)
-        | WaitReason::Unreachable(_) => shared.deadline(since_ms).min(soon),
+        WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::Unreachable(_) => {
+            shared.deadline(since_ms).min(soon)
+        }
     });
     tries.min()
 }
@@ -172,12 +172,22 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             shared.fail(command.reply_index, command.head.spec, &command.request, error);
             AttemptOutcome::Settled
         };
-        if let Some(outcome) = apply_backpressure(shared, slot, command, last).transpose() {
-            // The command waits for as long as the clients need to read their replies.
-            *progress_ms = now;
-            return outcome.unwrap_or_else(|error| fail(&error));
+        // The client has probably timed out, and what the command pops would be lost.
+        if let Some(reason @ (WaitReason::Stalled(Stall::ReplyRoom) | WaitReason::Overloaded)) =
+            last
+            && command.head.spec.may_pop()
+            && shared.has_hung_up()
+        {
+            return fail(&reason.error(&node.network, slot));
         }
-        if let Some(WaitReason::NeedsCredit(_)) = last {
+        if !shared.has_room_at(command.reply_index)
+            && node.topology.view().owner(slot) == Some(&node.topology.me())
+        {
+            // The command waits for as long as the client needs to read its replies.
+            *progress_ms = now;
+            return AttemptOutcome::Stalled(WaitReason::UnreadReplies);
+        }
+        if last == Some(&WaitReason::UnreadReplies) {
             *progress_ms = now;
         }
         let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
@@ -185,10 +195,6 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,
             Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
-            Err(NotRun::NeedsCredit(bytes)) => {
-                *progress_ms = now;
-                WaitReason::NeedsCredit(bytes)
-            }
             Err(NotRun::Stalled(stall)) => {
                 if stall.ends_by_itself(node.network.has_namenode()) {
                     *progress_ms = now;
@@ -234,34 +240,6 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
     }
 }
 
-/// Returns the outcome for a queued command whose reply has to wait for room, or `None` if the command may be tried. `last` says why it
-/// did not run before.
-///
-/// # Errors
-/// Fails if the connection [has given up](ConnectionState::has_given_up) the wait of this command or of an earlier one.
-fn apply_backpressure(
-    shared: &ConnectionState,
-    slot: Slot,
-    command: &PendingCommand,
-    last: Option<&WaitReason>,
-) -> Result<Option<AttemptOutcome<Rc<PeerLink>>>, Error> {
-    let topology = &shared.node.topology;
-    let index = command.reply_index;
-    shared.check_client()?;
-    let wait_reason = match last {
-        Some(&WaitReason::NeedsCredit(bytes))
-            if !backpressure::has_credit(shared, index, bytes)? =>
-        {
-            WaitReason::NeedsCredit(bytes)
-        }
-        _ if !shared.has_room_at(index) && topology.view().owner(slot) == Some(&topology.me()) => {
-            WaitReason::UnreadReplies
-        }
-        _ => return Ok(None),
-    };
-    Ok(Some(AttemptOutcome::Stalled(wait_reason)))
-}
-
 /// Returns the `host:port` of a slot's owner, for a `-MOVED` reply. Returns `None` if the slot has no owner, or if this node owns it.
 pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     let view = shared.node.topology.view();
@@ -305,7 +283,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     let call = Call {
         dedup: dedup.as_ref(),
         tracker_id: shared.tracker_id.get(),
-        reply_credit: shared.local_credit(command.head.spec, Some(command.reply_index)),
+        priority: shared.priority(command.reply_index),
         ..command.head.call(parser.args(&command.request))
     };
     let executed =

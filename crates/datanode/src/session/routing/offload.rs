@@ -8,10 +8,8 @@ use bytes::BytesMut;
 use crate::exec::call::{NotRun, OwnedCall};
 use crate::peer::scripts;
 use crate::peer::wire::parse_request;
-use crate::session::connection::credit::is_plain_read;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::state::ConnectionState;
-use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 
 /// Starts a task that runs a slow command on a background thread and stores its reply. If the command has a slot, all earlier commands
 /// of the connection on that slot must have finished.
@@ -24,9 +22,10 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
             outcome = run(&shared, &command).await;
         }
         // The time for which it has waited and run counts neither for it nor for those behind it.
-        let Err(reason) = outcome else { return shared.release(&command, clock::boot_millis()) };
-        let wait_reason = matches!(reason, NotRun::NeedsCredit(_)).then(|| reason.into());
-        shared.order().put_back(&command, wait_reason, clock::boot_millis());
+        if outcome.is_ok() {
+            return shared.release(&command, clock::boot_millis());
+        }
+        shared.order().put_back(&command, clock::boot_millis());
         shared.wake.raise();
     });
 }
@@ -42,15 +41,9 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
         call.tracker_id = shared.tracker_id.get();
         // A script without keys can pop nothing.
         let may_pop = !command.slots.is_empty() && spec.may_pop();
-        let mut booked = None;
-        call.reply_credit = match is_plain_read(spec) {
-            _ if command.slots.is_empty() => UNLIMITED_CREDIT,
-            true => shared.local_credit(spec, Some(command.reply_index)),
-            false => booked.insert(shared.book_for_task(command.reply_index, 1)).bytes,
-        };
-        // A pop does not begin if its connection has ended or has given up, because the data would be lost.
-        let has_left = || shared.is_abandoned() || shared.has_given_up();
-        let deadline = || if may_pop && has_left() { 0 } else { u64::MAX };
+        call.priority = shared.priority(command.reply_index);
+        // A pop does not begin if its connection has ended, because the data would be lost.
+        let deadline = || if may_pop && shared.is_abandoned() { 0 } else { u64::MAX };
         scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), deadline).await
     };
     let done = tokio::select! {

@@ -16,6 +16,7 @@ use super::coalesce::{Coalescer, OutgoingFrame, may_coalesce};
 use crate::peer::wire::forward::ForwardRequest;
 use crate::peer::{LinkResponse, ResponseHandler};
 use crate::session::connection::state::ConnectionState;
+use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::stats;
 
 /// The range of the limit on the frames of one connection that wait for a response at once. The limit is the number of nodes, so that a
@@ -71,10 +72,10 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>, window: SendWindow) {
             true => outbox.push(link.index + 1, delay_ms, outgoing),
             false => outbox.push(0, 0, outgoing),
         }
-        let only_reply =
-            if let [only] = &frame.commands[..] { Some(only.reply_index) } else { None };
-        let (booked_bytes, credit) = shared.book_for_frame(order.frames_in_flight(), only_reply);
-        order.set_credit(id, booked_bytes, credit);
+        let window_bytes = shared.frame_window(order.frame_count());
+        if let Some(frame) = order.frame_mut(id) {
+            frame.window_bytes = window_bytes;
+        }
     }
     stats::add(&shared.node.stats.forwarded, forwarded);
 }
@@ -143,12 +144,6 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     if count == 0 {
         return;
     }
-    if connection.has_given_up() {
-        // The commands return to their queues, where they fail.
-        drop(order);
-        connection.answered(id, LinkResponse::Unsent("its connection is ending"));
-        return;
-    }
     frame.timed_since_ms = frame.only_reads.then_some(now_ms);
     let requests = if frame.coalesced == 0 {
         &frame.requests[..]
@@ -158,6 +153,11 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
         buffer
     };
     let commands = frame.uncoalesced().map(|(_, it)| it.reply_index);
+    let next = connection.replies.borrow().first_missing();
+    let priority = match commands.clone().position(|it| it == next) {
+        Some(index) => (ReplyPriority::Next(connection.reply_class()), index as u8),
+        None => (ReplyPriority::Early, 0),
+    };
     let ids = frame.retryable_since.map(|sent| connection.encode_ids(sent, commands.clone()));
     let ids = ids.as_deref().unwrap_or_default();
     connection.debug_assert_retries_have_ids(commands, ids);
@@ -169,7 +169,8 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
             db: frame.db,
             version: frame.version,
             budget_ms: deadline.saturating_sub(now_ms),
-            reply_credit: frame.credit,
+            window_bytes: frame.window_bytes,
+            priority,
             topology: frame.topology,
             count: count as u32,
             requests,

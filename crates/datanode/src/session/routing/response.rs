@@ -5,12 +5,13 @@ use std::rc::Rc;
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_net::clock;
 
+use super::large_reply;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::outcome_unknown;
 use crate::exec::latency::Execution;
 use crate::node::Node;
 use crate::peer::wire::forward::{ForwardResponse, ForwardResult};
-use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
+use crate::peer::{LargeAnswer, LinkResponse, PeerLink, ResponseHandler};
 use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
@@ -40,6 +41,15 @@ impl ResponseHandler for ConnectionState {
             .is_none_or(|frame| frame.uncoalesced().all(|(_, it)| it.settled));
         self.wake_unless_corked(has_ended);
         has_ended
+    }
+
+    fn parked(self: Rc<Self>, id: usize, answer: LargeAnswer) {
+        let order = self.order();
+        if let Some((_, command)) =
+            order.frame(id).and_then(|it| it.uncoalesced().nth(answer.index))
+        {
+            large_reply::fetch(&self, command.reply_index, 1, answer);
+        }
     }
 
     fn note_progress(&self, id: usize, now_ms: u64) {
@@ -129,12 +139,6 @@ impl ConnectionState {
                         Execution::of(&report),
                     );
                 }
-                if sent.is_measured
-                    && let Some(frame) = order.frame(id)
-                {
-                    let mut sizes = self.routing.worker.reply_sizes.borrow_mut();
-                    sizes.record(frame.db, frame.request(index), reply.len());
-                }
                 // No limit counts the memory of a connection that has ended.
                 let reply = if self.is_abandoned() { &[] } else { reply };
                 self.replies.borrow_mut().fill(sent.reply_index, reply);
@@ -142,10 +146,6 @@ impl ConnectionState {
             }
             ForwardResult::Deferred => return,
             ForwardResult::Again => FrameOutcome::Again,
-            ForwardResult::NeedsCredit(bytes) => {
-                self.tried_at(change(&self.node));
-                FrameOutcome::Stalled(WaitReason::NeedsCredit(bytes))
-            }
             ForwardResult::NotOwner | ForwardResult::Stalled(_) => {
                 // The change counter is read before the topology. A change between the two reads then causes one more
                 // attempt, and is never missed.

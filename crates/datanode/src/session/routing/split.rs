@@ -10,19 +10,17 @@ mod request;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use annulet_commands::Run;
 use annulet_net::clock;
-use annulet_resp::{
-    Args, Error, OwnedArgs, Progress, Reply, RequestParser, reply_too_large, write_request,
-};
+use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use self::doubts::WriteDoubts;
 pub(crate) use self::request::SplitRequest;
-use super::backpressure::{SendPermit, wait_for_credit, wait_for_window};
+use super::backpressure::{SendPermit, wait_for_window};
+use super::large_reply;
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
@@ -30,7 +28,9 @@ use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
 use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
-use crate::peer::{LinkResponse, PeerLink, PendingResponse, ResponseHandler, exchange};
+use crate::peer::{
+    LargeAnswer, LinkResponse, PeerLink, PendingResponse, ResponseHandler, exchange,
+};
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::frame::Route;
 use crate::session::connection::order::PendingCommand;
@@ -38,8 +38,7 @@ use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::{Retry, WaitReason};
-use crate::state::clients::Clients;
-use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
+use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, UNLIMITED_WINDOW};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify::Signal;
@@ -77,8 +76,7 @@ async fn run(
     permit: SendPermit<'_>,
     progress_ms: &mut u64,
 ) {
-    let checked = check_outages(shared, command, progress_ms, clock::boot_millis());
-    if let Err(error) = checked.and(shared.check_client()) {
+    if let Err(error) = check_outages(shared, command, progress_ms, clock::boot_millis()) {
         return shared.fail(command.reply_index, command.head.spec, &command.request, &error);
     }
     let split = SplitRequest { head: command.head, args };
@@ -134,7 +132,7 @@ pub(crate) async fn run_for_barrier(
     run_parts_until(shared, split, 0..split.keys(), &command.report, retry, target, None).await
 }
 
-/// The reply to the client that the parts of a command become. They need credit for it.
+/// The reply to the client that the parts of a command become. Flow control applies only to such parts.
 #[derive(Clone, Copy)]
 struct ReplyTarget {
     index: ReplyIndex,
@@ -155,20 +153,29 @@ async fn run_parts_until(
 ) -> Result<MergedReply, Error> {
     let mut doubts = WriteDoubts::new(shared, split.head.spec, target);
     let merged = MergedReply::new(&split.head.spec.run, keys.clone());
-    let parts = Rc::new(SplitParts::new(merged, Arc::clone(&shared.node.clients)));
+    let parts = Rc::new(SplitParts::new(merged));
     let _interest = Interest(&parts);
     let mut todo: Vec<usize> = keys.clone().collect();
-    // A write that has begun is completed, even if its client has left or its node stops. It then needs no credit.
-    let has_begun = |todo: &[usize]| split.head.spec.is_write() && todo.len() < keys.len();
-    let is_urgent =
-        |todo: &[usize]| has_begun(todo) && (shared.is_abandoned() || shared.client.is_ending());
+    // The memory of the large replies that wait for other parts.
+    let mut charges = Vec::<ReplyCharge>::new();
+    // Whether other commands may wait for those charges, and whether other fetches may.
+    let (mut delays_commands, mut has_room) = (false, false);
     loop {
-        let owners = shared.node.topology.view().members().len().min(todo.len());
-        let credit =
-            target.filter(|_| !is_urgent(&todo)).map(|it| shared.book_for_task(it.index, owners));
-        let reply_credit = credit.as_ref().map_or(UNLIMITED_CREDIT, |it| it.bytes);
+        let (window_bytes, priority) = match target {
+            None => (UNLIMITED_WINDOW, ReplyPriority::Urgent),
+            Some(target) => {
+                let owners = shared.node.topology.view().members().len().min(todo.len());
+                // A write that has begun is completed at once. So is a command that has room for which others may wait.
+                let is_urgent = has_room
+                    || delays_commands
+                    || split.head.spec.is_write() && todo.len() < keys.len();
+                shared.update_window();
+                let priority =
+                    if is_urgent { ReplyPriority::Urgent } else { shared.priority(target.index) };
+                (shared.frame_window(owners * shared.waiting()), priority)
+            }
+        };
         let mut next_keys = doubts.next_keys(&mut todo);
-        let has_postponed = !todo.is_empty();
         let owners = sort_by_owner(shared, &mut next_keys, |key| split.slot(key));
         let ids = doubts.begin_attempt(&next_keys, &owners)?;
         let local = send_parts(
@@ -178,32 +185,46 @@ async fn run_parts_until(
             (next_keys, owners),
             retry.deadline(),
             &ids,
-            reply_credit,
+            (window_bytes, priority),
         );
         if let Some((part, args)) = local {
             let dedup = doubts.local_retry().map(Box::new);
             run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());
-            let call = OwnedCall { dedup, reply_credit, ..OwnedCall::new(split.head, args) };
+            let call = OwnedCall { dedup, priority, ..OwnedCall::new(split.head, args) };
             match run_local(shared, call).await {
                 Ok(done) => {
                     parts.add_reply(part, &done.reply, done.report);
-                    if done.reply.len() > reply_credit as usize {
-                        parts.count_merged();
+                    if done.reply.len() > window_bytes as usize {
+                        delays_commands |= matches!(priority, ReplyPriority::Next(_));
+                        charges.push(shared.node.clients.charge(
+                            ReplyPlace::Parked,
+                            priority,
+                            done.reply.len(),
+                        ));
                     }
                 }
                 Err(reason) => parts.add_failure(part, PartFailure::NotRun(reason.into())),
             }
         }
-        parts.finished.raised().await;
-        drop(credit);
+        while let Some(answer) = parts.next_parked().await {
+            let Some(target) = target else { continue };
+            // An earlier command may need this permit.
+            drop(permit.take());
+            // A command that has room does not wait for more, because it could wait for itself.
+            charges.extend(match has_room {
+                true => Some(shared.node.clients.charge(
+                    ReplyPlace::Arriving,
+                    shared.priority(target.index),
+                    answer.bytes,
+                )),
+                false => large_reply::take_room(shared, target.index, answer.bytes).await,
+            });
+            has_room = true;
+        }
 
         report.borrow_mut().merge(std::mem::take(&mut parts.state.borrow_mut().report));
-        let Failures { refusal, obstacle, needed_credit } =
+        let Failures { refusal, obstacle } =
             take_failures(split, &mut parts.state.borrow_mut(), &mut doubts, &mut todo)?;
-        if !todo.is_empty() {
-            parts.count_merged();
-            shared.return_used_credit();
-        }
         if obstacle.is_none() {
             // Every owner has answered. That is progress, even if an answer is an error.
             retry.renew();
@@ -214,18 +235,12 @@ async fn run_parts_until(
         todo.sort_unstable();
         let outcome = match (refusal, obstacle) {
             (Some(error), _) => Err(error),
-            (None, Some((slot, wait_reason))) => retry.wait(slot, &wait_reason).await,
-            (None, None) if let (Some(target), 1..) = (target, needed_credit) => {
-                // An earlier command may need this permit.
+            (None, Some((slot, wait_reason))) => {
+                // The command may wait for room until an earlier one, which needs this permit, has its reply.
                 drop(permit.take());
-                let wait =
-                    wait_for_credit(shared, target.index, needed_credit, || is_urgent(&todo));
-                let waited = Box::pin(wait).await;
-                retry.renew();
-                if has_begun(&todo) { Ok(()) } else { waited }
+                retry.wait(slot, &wait_reason).await
             }
-            (None, None) if has_postponed && needed_credit == 0 => Ok(()),
-            (None, None) if !todo.is_empty() => Err(reply_too_large()),
+            (None, None) if !todo.is_empty() => Ok(()),
             (None, None) => {
                 return Ok(std::mem::replace(
                     &mut parts.state.borrow_mut().merged,
@@ -246,8 +261,6 @@ struct Failures {
     refusal: Option<Error>,
     /// The slot of a key that is left, and why its part has not run.
     obstacle: Option<(Slot, WaitReason)>,
-    /// The credit in bytes that the declined parts need together.
-    needed_credit: u32,
 }
 
 /// Takes the failures of an attempt, and adds their keys to `todo`.
@@ -268,9 +281,6 @@ fn take_failures(
         todo.extend(keys);
         match failure {
             PartFailure::Refused(error) => _ = all.refusal.get_or_insert(error),
-            PartFailure::NotRun(WaitReason::NeedsCredit(bytes)) => {
-                all.needed_credit = all.needed_credit.saturating_add(bytes)
-            }
             PartFailure::NotRun(wait_reason) => all.obstacle = Some((slot, wait_reason)),
             PartFailure::Unknown { reason, may_fail_over } => {
                 doubts.note_lost(owner, keys, &reason, may_fail_over)?;
@@ -286,7 +296,7 @@ fn take_failures(
 /// merges each reply straight from the link's buffer.
 struct SplitParts {
     state: RefCell<PartsState>,
-    /// Raised when each part of the current attempt has an outcome.
+    /// Raised when each part of the current attempt has an outcome, and when the reply to a part is parked.
     finished: Signal,
     /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
@@ -294,15 +304,6 @@ struct SplitParts {
     is_repeatable: Cell<bool>,
     /// When an owner has last said that it still works on a part, in milliseconds since boot.
     progress_ms: Cell<u64>,
-    clients: Arc<Clients>,
-    /// The bytes of the merged replies that count among the replies of all clients.
-    counted_bytes: Cell<usize>,
-}
-
-impl Drop for SplitParts {
-    fn drop(&mut self) {
-        self.clients.note_merging(self.counted_bytes.get(), 0);
-    }
 }
 
 struct PartsState {
@@ -316,6 +317,7 @@ struct PartsState {
     /// The number of parts that have no outcome yet.
     unfinished: usize,
     failures: Vec<(usize, PartFailure)>,
+    parked: Vec<LargeAnswer>,
 }
 
 /// Why one part of a multi-key command has no reply that can be merged.
@@ -348,7 +350,7 @@ fn send_parts(
     (todo, owners): (Vec<usize>, Vec<(SlotOwner, Range<usize>)>),
     deadline: u64,
     ids: &[u8],
-    reply_credit: u32,
+    (window_bytes, priority): (u32, ReplyPriority),
 ) -> Option<(usize, OwnedArgs)> {
     parts.is_repeatable.set(shared.retries_writes_on_silence() || !split.head.spec.is_write());
     let mut state = parts.state.borrow_mut();
@@ -378,7 +380,14 @@ fn send_parts(
                 let sent = route.owner.ask((handler, part), now_ms, deadline, |id, out| {
                     let budget_ms = deadline.saturating_sub(now_ms);
                     let frame = single_command(shared, route, split.head, &request, ids);
-                    ForwardRequest { id, budget_ms, reply_credit, ..frame }.encode(out);
+                    ForwardRequest {
+                        id,
+                        budget_ms,
+                        window_bytes,
+                        priority: (priority, 0),
+                        ..frame
+                    }
+                    .encode(out);
                 });
                 let Err(error) = sent else {
                     forwarded += 1;
@@ -392,14 +401,11 @@ fn send_parts(
     stats::add(&shared.node.stats.forwarded, forwarded as u64);
     state.unfinished = forwarded + usize::from(local.is_some());
     (state.keys, state.owners) = (todo, owners);
-    if state.unfinished == 0 {
-        parts.finished.raise();
-    }
     local
 }
 
 impl SplitParts {
-    fn new(merged: MergedReply, clients: Arc<Clients>) -> Self {
+    fn new(merged: MergedReply) -> Self {
         let state = PartsState {
             merged,
             report: CallReport::default(),
@@ -407,6 +413,7 @@ impl SplitParts {
             owners: Vec::new(),
             unfinished: 0,
             failures: Vec::new(),
+            parked: Vec::new(),
         };
         Self {
             state: RefCell::new(state),
@@ -414,15 +421,18 @@ impl SplitParts {
             has_left: Cell::new(false),
             is_repeatable: Cell::new(true),
             progress_ms: Cell::new(0),
-            clients,
-            counted_bytes: Cell::new(0),
         }
     }
 
-    /// Counts the merged replies among those of all clients. This is needed when no booked credit covers them while they wait for other parts.
-    fn count_merged(&self) {
-        let bytes = self.state.borrow().merged.length();
-        self.clients.note_merging(self.counted_bytes.replace(bytes), bytes);
+    /// Waits until the reply to a part is parked, and returns it. Returns `None` when each part has an outcome.
+    async fn next_parked(&self) -> Option<LargeAnswer> {
+        loop {
+            let parked = self.state.borrow_mut().parked.pop();
+            if parked.is_some() || self.state.borrow().unfinished == 0 {
+                return parked;
+            }
+            self.finished.raised().await;
+        }
     }
 
     /// Merges the reply of a part that has run.
@@ -459,6 +469,11 @@ impl ResponseHandler for SplitParts {
         self.is_repeatable.get()
     }
 
+    fn parked(self: Rc<Self>, _: usize, answer: LargeAnswer) {
+        self.state.borrow_mut().parked.push(answer);
+        self.finished.raise();
+    }
+
     fn note_progress(&self, _: usize, now_ms: u64) {
         self.progress_ms.set(now_ms);
     }
@@ -477,9 +492,6 @@ impl ResponseHandler for SplitParts {
                 Some(ForwardResult::Deferred) => return false,
                 Some(ForwardResult::Stalled(stall)) => {
                     PartFailure::NotRun(WaitReason::StalledAtOwner(stall))
-                }
-                Some(ForwardResult::NeedsCredit(bytes)) => {
-                    PartFailure::NotRun(WaitReason::NeedsCredit(bytes))
                 }
                 Some(ForwardResult::Overloaded) => PartFailure::NotRun(WaitReason::Overloaded),
                 Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
@@ -547,7 +559,8 @@ fn single_command<'a>(
         db: head.db,
         version: head.version,
         budget_ms: 0,
-        reply_credit: UNLIMITED_CREDIT,
+        window_bytes: UNLIMITED_WINDOW,
+        priority: (ReplyPriority::Urgent, 0),
         topology: route.topology,
         count: 1,
         ids,

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Flags, Mode, Run, Spec};
+use annulet_commands::{Mode, Run};
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -22,8 +22,7 @@ use crate::session::connection::order::PendingCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::WaitReason;
-use crate::state::clients::reply_credit::{LARGE_REPLY_BYTES, UNLIMITED_CREDIT};
+use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::CallReport;
 
@@ -52,34 +51,28 @@ pub(crate) fn run_or_queue(
             dedup: None,
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
-            reply_credit: direct_credit(&connection.shared, spec, slots),
+            priority: ReplyPriority::Next(connection.shared.reply_class()),
         };
-        let not_run = if !connection.shared.replies.borrow().is_empty() {
-            let Err(not_run) = run_behind_replies(connection, node, &call, request, slots) else {
+        if !connection.shared.replies.borrow().is_empty() {
+            if run_behind_replies(connection, node, &call, request, slots).is_ok() {
                 return;
-            };
-            not_run
+            }
         } else {
             let mut reply = connection.socket.reply(version);
             let start = reply.position();
-            match &run::execute(node, &call, slots, &mut reply) {
-                Err(not_run) => *not_run,
-                Ok(executed) => {
-                    let shared = &connection.shared;
-                    match shared.reply_state(executed) {
-                        ReplyState::Ready(report) => {
-                            shared.record_at_once(node, spec, args, report, reply.since(start));
-                        }
-                        ReplyState::Held(report, hold) => {
-                            shared.record(spec, report, reply.since(start));
-                            hold_output(connection, request, report, hold, start);
-                        }
+            if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
+                let shared = &connection.shared;
+                return match shared.reply_state(executed) {
+                    ReplyState::Ready(report) => {
+                        shared.record_at_once(node, spec, args, report, reply.since(start));
                     }
-                    return;
-                }
+                    ReplyState::Held(report, hold) => {
+                        shared.record(spec, report, reply.since(start));
+                        hold_output(connection, request, report, hold, start);
+                    }
+                };
             }
-        };
-        return queue_after_attempt(&connection.shared, slots, request, not_run);
+        }
     }
     if node.network.near_cache.bytes_max() > 0
         && request.is_remote
@@ -88,28 +81,6 @@ pub(crate) fn run_or_queue(
         return;
     }
     queue(&connection.shared, slots, request);
-}
-
-/// Returns the credit in bytes for a command whose reply goes straight to the socket.
-#[inline(always)]
-fn direct_credit(shared: &ConnectionState, spec: &Spec, slots: &[Slot]) -> u32 {
-    let has = |flags| spec.flags.contains(flags);
-    if has(Flags::WRITE) && !has(Flags::DELETE) && !has(Flags::TRANSACTION_PARTS) {
-        // A constant is cheaper. A write that needs more is declined early, and gets its full credit when it is retried.
-        LARGE_REPLY_BYTES as u32
-    } else if has(Flags::READ.and(Flags::FAST)) && spec.keys.is_single() {
-        // The reply to a command such as GET shares a large value with the store.
-        UNLIMITED_CREDIT
-    } else {
-        first_credit(shared, spec, slots)
-    }
-}
-
-/// Returns the credit in bytes for the first attempt of a command on this node.
-#[inline(never)]
-fn first_credit(shared: &ConnectionState, spec: &Spec, slots: &[Slot]) -> u32 {
-    // A script without keys has no slot in whose queue it could wait, and it can pop nothing.
-    if slots.is_empty() { UNLIMITED_CREDIT } else { shared.local_credit(spec, None) }
 }
 
 /// Runs a command at once, and queues its reply behind earlier replies that are not ready.
@@ -121,7 +92,7 @@ fn run_behind_replies(
     request: &Request<'_>,
     slots: &[Slot],
 ) -> Result<(), NotRun> {
-    let call = &Call { reply_credit: first_credit(&connection.shared, call.spec, slots), ..*call };
+    let call = &Call { priority: ReplyPriority::Early, ..*call };
     let mut held: Option<(HeldRequest<'_>, Hold, SmallVec<[u8; 64]>)> = None;
     let result = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
@@ -186,22 +157,9 @@ fn hold_output(
     connection.socket.truncate_output(start);
 }
 
-/// Queues a command that was tried on this node. If it lacked credit, it waits for that before its next attempt.
-#[inline(never)]
-fn queue_after_attempt(
-    shared: &Rc<ConnectionState>,
-    slots: &[Slot],
-    request: &Request<'_>,
-    not_run: NotRun,
-) {
-    queue(shared, slots, request);
-    if let (&[slot], NotRun::NeedsCredit(bytes)) = (slots, not_run) {
-        shared.order().set_wait_reason(slot, WaitReason::NeedsCredit(bytes));
-    }
-}
-
 /// Queues a command that cannot run at once, and reserves the position of its reply. [`start_queued`] later runs the command or
 /// forwards it to another node.
+#[inline(never)]
 fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let reply_index = shared.reserve_reply();
     let head = request.head();
@@ -240,7 +198,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
 }
 
 /// Returns the arrival time of a command that is queued now, in milliseconds since this machine booted. The first call for a batch of
-/// pipelined requests reads the topology and the free memory, and the whole batch uses them.
+/// pipelined requests reads the topology and the window, and the whole batch uses them.
 #[inline]
 fn begin_batch(shared: &ConnectionState) -> u64 {
     let routing = &shared.routing;
@@ -248,7 +206,7 @@ fn begin_batch(shared: &ConnectionState) -> u64 {
         // The simulator's clock begins at 0.
         routing.arrival_ms.set((shared.times.batch_nanos.get() / 1_000_000).max(1));
         routing.worker.routes.borrow_mut().refresh(&shared.node);
-        shared.update_credit_window();
+        shared.update_window();
     }
     routing.arrival_ms.get()
 }

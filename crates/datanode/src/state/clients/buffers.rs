@@ -4,12 +4,12 @@
 //! | The buffers take | What happens |
 //! |---|---|
 //! | more than a quarter of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
-//! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
+//! | more than their limit, without the admitted requests and a few large replies | The client with the largest buffers is closed. |
 //!
 //! The reply to a write may be the only copy of what it has popped. So after a write, all replies of the connection are *protected* until
-//! none is left to send. They have a limit of their own. At that limit, writes with large replies wait for
-//! [credit](super::reply_credit), and a client that has stalled is closed for them. Allowances come on top of that limit, so any client can be
-//! closed at twice the limit. Clients that have not authenticated share a small limit.
+//! none is left to send. They have a limit of their own. At that limit, further large replies to writes wait for
+//! [room](super::reply_room), and a client that has stalled is closed for them. Pops do not wait, because they only move bytes from the keys
+//! into a reply. So a client that reads is closed only far above that limit. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -21,7 +21,7 @@ use annulet_net::{LogRateLimiter, clock};
 use tokio::sync::Notify;
 
 use super::admission::SMALL_REQUEST_BYTES;
-use super::reply_credit::ReplyClass;
+use super::reply_room::ReplyClass;
 use super::{Client, Clients};
 use crate::state::buffer_budget::BufferClass;
 use crate::state::stats;
@@ -39,6 +39,8 @@ const LARGE_GROWTH_BYTES: usize = 64 * 1024;
 const LARGE_REQUESTS_SHARE: u64 = 128;
 /// The clients that have not authenticated may together take 1/8 of the limit.
 const UNAUTHENTICATED_SHARE: usize = 8;
+/// The replies of this many clients do not count towards a limit. Several threads may begin a large reply before any of them is measured.
+const EXEMPT_CLIENTS: usize = 4;
 
 /// One measurement of a connection's buffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -96,8 +98,8 @@ pub(super) struct BufferTotals {
     unauthenticated_bytes: AtomicU64,
     /// The buffers of the clients that have authenticated or need no password.
     bytes: AtomicU64,
-    /// The part of `bytes` that replies take, and the replies that are being [merged](Clients::note_merging).
-    reply_bytes: AtomicU64,
+    /// The part of `bytes` that replies take, and the [charged](super::reply_room::ReplyCharge) replies.
+    pub(super) reply_bytes: AtomicU64,
     /// The most that the replies of one client took when all clients were last examined. It is 0 unless memory was short then.
     largest_reply_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
@@ -153,8 +155,8 @@ impl BufferTotals {
 #[derive(Default)]
 struct LimitUsage<'a> {
     bytes: usize,
-    /// The most that the replies of one client take. They do not count, so that a reply of any allowed size can be sent.
-    largest_reply_bytes: usize,
+    /// The largest replies of single clients, in ascending order. They do not count, so that a reply of any allowed size can be sent.
+    exempt_bytes: [usize; EXEMPT_CLIENTS],
     /// The client with its rank: whether it is suspected of a stall, and then its bytes.
     victim: Option<((bool, usize), &'a Arc<Client>)>,
 }
@@ -162,7 +164,8 @@ struct LimitUsage<'a> {
 impl<'a> LimitUsage<'a> {
     fn add(&mut self, client: &'a Arc<Client>, is_suspect: bool, bytes: usize, reply_bytes: usize) {
         self.bytes += bytes;
-        self.largest_reply_bytes = self.largest_reply_bytes.max(reply_bytes);
+        self.exempt_bytes[0] = self.exempt_bytes[0].max(reply_bytes);
+        self.exempt_bytes.sort_unstable();
         let rank = (is_suspect, bytes);
         if self.victim.is_none_or(|(highest, _)| rank > highest) {
             self.victim = Some((rank, client));
@@ -170,7 +173,8 @@ impl<'a> LimitUsage<'a> {
     }
 
     fn victim_above(&self, limit: usize) -> Option<Arc<Client>> {
-        let (_, client) = self.victim.filter(|_| self.bytes - self.largest_reply_bytes > limit)?;
+        let exempt_bytes: usize = self.exempt_bytes.iter().sum();
+        let (_, client) = self.victim.filter(|_| self.bytes - exempt_bytes > limit)?;
         Some(Arc::clone(client))
     }
 }
@@ -184,12 +188,6 @@ impl Clients {
     /// Returns the limit in bytes for the buffers of all clients.
     pub(crate) fn buffer_bytes_max(&self) -> usize {
         self.budget.limit(BufferClass::Clients) as usize
-    }
-
-    /// Returns the bytes of the replies of all clients.
-    #[inline]
-    pub(super) fn reply_bytes(&self) -> u64 {
-        stats::get(&self.buffers.reply_bytes)
     }
 
     /// Returns about the most bytes that the replies of one client take, or 0 unless memory is short.
@@ -216,11 +214,6 @@ impl Clients {
     /// Returns whether the buffers take more than a quarter of their limit. Connections then buffer as little as they can.
     pub(crate) fn is_memory_short(&self) -> bool {
         self.shortage_bytes() > 0
-    }
-
-    /// Notes that the parts of a reply from several owners, which wait for the other parts, take `after` bytes instead of `before`.
-    pub(crate) fn note_merging(&self, before: usize, after: usize) {
-        stats::adjust(&self.buffers.reply_bytes, before, after);
     }
 
     /// Returns the number of connections that were closed to free their buffers.
@@ -268,18 +261,9 @@ impl Clients {
 
     /// Closes clients by the rules of this module, until no rule applies any more.
     pub(crate) fn keep_to_limit(&self) {
-        self.close_victims(false);
-    }
-
-    /// Closes stalled clients for a command that waits for credit. Protected replies are given up only for other protected replies.
-    pub(super) fn make_room_for_credit(&self, class: ReplyClass) {
-        self.close_victims(class == ReplyClass::Protected);
-    }
-
-    fn close_victims(&self, is_credit_awaited: bool) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         let limit = self.buffer_bytes_max();
-        while let Some(victim) = self.next_victim(is_credit_awaited) {
+        while let Some(victim) = self.next_victim() {
             let bytes = self.evict(&victim);
             let client = victim.session().remote.clone();
             LOG.log(|others| tracing::warn!(
@@ -294,12 +278,9 @@ impl Clients {
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
 
-    /// Returns the client that has to be closed next, if there is one. `is_credit_awaited` says that a write waits for room.
-    fn next_victim(&self, is_credit_awaited: bool) -> Option<Arc<Client>> {
-        let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
-        // Reservations end by themselves, so no client is closed for the room that they take.
-        let lacks_credit =
-            is_credit_awaited && self.output_bytes(ReplyClass::Protected) > protected_limit as u64;
+    /// Returns the client that has to be closed next, if there is one.
+    fn next_victim(&self) -> Option<Arc<Client>> {
+        let is_protected_room_awaited = self.is_protected_room_awaited();
         let limit = self.buffer_bytes_max();
         let unauthenticated_limit = limit / UNAUTHENTICATED_SHARE;
         let is_short = self.is_memory_short();
@@ -315,6 +296,7 @@ impl Clients {
         let now_ms = clock::boot_millis();
         let [mut unauthenticated, mut ordinary, mut protected]: [LimitUsage<'_>; 3] =
             Default::default();
+        let mut largest_reply_bytes = 0;
         for client in open.clients.values() {
             let ClientBuffers { usage, changed_ms, is_unauthenticated, .. } =
                 *client.buffers.lock();
@@ -326,27 +308,22 @@ impl Clients {
             } else if is_short
                 && stall_ms >= STALL_MS_MAX
                 && usage.bytes >= SMALL_REQUEST_BYTES
-                && (protected_bytes == 0 || lacks_credit)
+                && (protected_bytes == 0 || is_protected_room_awaited)
             {
                 return Some(Arc::clone(client));
             } else {
                 let bytes = usage.bytes - usage.admitted_bytes - protected_bytes;
                 let reply_bytes = (usage.reply_bytes - protected_bytes).min(reply_bytes_max);
                 ordinary.add(client, is_suspect(bytes), bytes, reply_bytes);
-                protected.add(
-                    client,
-                    is_suspect(protected_bytes),
-                    protected_bytes,
-                    protected_bytes,
-                );
+                protected.add(client, is_suspect(protected_bytes), protected_bytes, 0);
+                largest_reply_bytes = largest_reply_bytes.max(reply_bytes).max(protected_bytes);
             }
         }
-        let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
         self.buffers.largest_reply_bytes.store(largest_reply_bytes as u64, Relaxed);
         unauthenticated
             .victim_above(unauthenticated_limit)
             .or_else(|| ordinary.victim_above(limit))
-            .or_else(|| protected.victim_above(2 * protected_limit))
+            .or_else(|| protected.victim_above(self.budget.protected_bytes_max() as usize))
     }
 
     /// Closes a connection at once, and returns how many bytes its buffers take.
@@ -364,6 +341,7 @@ impl Clients {
 
 #[cfg(test)]
 mod tests {
+    use super::super::reply_room::{ReplyPlace, ReplyPriority};
     use super::super::tests::{client, registry};
     use super::*;
     use crate::state::buffer_budget::BudgetInputs;
@@ -435,52 +413,66 @@ mod tests {
     }
 
     #[test]
-    fn one_large_read_is_sent_and_replies_to_writes_have_a_higher_limit() {
+    fn a_few_large_reads_are_sent_and_replies_to_writes_may_take_what_pops_can_free() {
         let clients = registry(10, LIMIT);
-        let [reader, second, poppers @ .., last] = [(); 6].map(|()| client(&clients, true));
-        clients.measured(&reader, replies(2 * LIMIT, false), false);
-        assert!(clients.has_room_for_reply(LIMIT / 4) && !clients.has_room_for_reply(LIMIT));
-        clients.measured(&second, replies(3 * LIMIT, false), false);
-        assert!(second.is_evicted());
-        for (popper, bytes) in poppers.iter().zip([10 * LIMIT, 2 * LIMIT, 2 * LIMIT]) {
-            clients.measured(popper, replies(bytes, true), false);
+        let maxmemory = 10 * LIMIT as u64;
+        clients.budget.set(BudgetInputs {
+            maxmemory,
+            maxmemory_clients: LIMIT as u64,
+            ..BudgetInputs::default()
+        });
+        let readers = [(); EXEMPT_CLIENTS + 1].map(|()| client(&clients, true));
+        for (number, reader) in readers.iter().enumerate() {
+            assert_eq!(clients.evicted(), 0);
+            clients.measured(reader, replies((2 + number) * LIMIT, false), false);
         }
-        assert_eq!((clients.evicted(), clients.buffer_bytes()), (1, 16 * LIMIT as u64));
-        assert!(!clients.has_room_for_reply(LIMIT / 4));
-        clients.measured(&last, replies(LIMIT, true), false);
-        assert_eq!(clients.evicted(), 1, "the limit is twice as high while all of them read");
-        poppers[0].buffers.lock().changed_ms -= STALL_MS_MAX;
+        assert!(readers[EXEMPT_CLIENTS].is_evicted() && clients.evicted() == 1);
+        let [stalled, popper] = [(); 2].map(|()| client(&clients, true));
+        clients.measured(&stalled, replies(8 * LIMIT, true), false);
+        clients.measured(&popper, replies(9 * LIMIT, true), false);
+        stalled.buffers.lock().changed_ms -= STALL_MS_MAX;
         clients.keep_to_limit();
         assert_eq!(clients.evicted(), 1, "no write waits for this stalled client");
-        clients.measured(&last, replies(7 * LIMIT, true), false);
-        assert!(poppers[0].is_evicted(), "they have a limit, too");
-        clients.measured(&poppers[1], replies(7 * LIMIT, true), false);
-        assert_eq!(clients.evicted(), 3, "also while they read");
+        clients.measured(&popper, replies(11 * LIMIT, true), false);
+        assert!(stalled.is_evicted() && !popper.is_evicted(), "they have a limit, too");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_write_waits_for_slow_readers_and_has_only_stalled_ones_closed_for_its_credit() {
+    async fn a_fetch_waits_for_slow_readers_and_has_only_stalled_ones_closed_for_its_room() {
         let clients = Arc::new(registry(10, LIMIT));
-        let reserve = |bytes: usize| {
-            tokio::time::timeout(
-                std::time::Duration::from_secs(3),
-                Arc::clone(&clients).reserve_credit(ReplyClass::Protected, bytes as u32),
-            )
+        let fetch = |bytes: usize| {
+            let room = clients.take_room(ReplyClass::Protected, bytes);
+            tokio::time::timeout(std::time::Duration::from_millis(20), room)
         };
         let queued = replies(3 * LIMIT, true);
         let unread = BufferUsage { output_bytes: 3 * LIMIT, unsent_bytes: 1, ..queued };
-        let readers = [(); 2].map(|()| client(&clients, true));
+        let readers = [(); 3].map(|()| client(&clients, true));
         readers.iter().for_each(|reader| clients.measured(reader, queued, false));
-        assert_eq!(clients.credit_share(), 0);
-        let first = reserve(5 * LIMIT).await.expect("queued replies may wait for this one");
-        assert!(reserve(1).await.is_err(), "a reservation takes room");
+        assert!(!clients.has_room_for_reply(ReplyPriority::Early));
+        let first = fetch(5 * LIMIT).await.expect("queued replies may wait for this one");
+        assert!(fetch(1).await.is_err(), "a fetch takes room");
         drop(first);
         readers.iter().for_each(|reader| clients.measured(reader, unread, false));
-        assert!(reserve(1).await.is_err());
+        assert!(fetch(1).await.is_err());
+        clients.keep_to_limit();
         assert_eq!(clients.evicted(), 0);
-        readers.iter().for_each(|reader| reader.buffers.lock().changed_ms -= STALL_MS_MAX);
-        assert!(reserve(1).await.is_ok());
-        assert_eq!(clients.evicted(), 1, "that has made enough room");
+        readers[0].buffers.lock().changed_ms -= STALL_MS_MAX;
+        while clients.evicted() == 0 {
+            assert!(fetch(1).await.is_err());
+            clients.keep_to_limit();
+        }
+        assert!(fetch(1).await.is_ok() && clients.evicted() == 1);
+    }
+
+    #[test]
+    fn a_reply_that_is_parked_early_delays_no_command_whose_reply_is_read_next() {
+        let clients = Arc::new(registry(10, LIMIT));
+        let next = ReplyPriority::Next(ReplyClass::Ordinary);
+        let has_room = || [ReplyPriority::Early, next].map(|it| clients.has_room_for_reply(it));
+        let _early = clients.charge(ReplyPlace::Parked, ReplyPriority::Early, LIMIT);
+        assert_eq!(has_room(), [false, true]);
+        let _next = clients.charge(ReplyPlace::Parked, next, LIMIT);
+        assert_eq!(has_room(), [false, false]);
     }
 
     #[test]

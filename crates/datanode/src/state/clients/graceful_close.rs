@@ -47,11 +47,6 @@ impl Client {
             && !self.is_closing()
     }
 
-    /// Returns whether the connection is closing, or was asked to [stop](Self::stop).
-    pub(crate) fn is_ending(&self) -> bool {
-        self.should_stop() || self.is_closing()
-    }
-
     /// Returns whether the connection has to stay open after its last reply.
     pub(crate) fn is_held(&self) -> bool {
         self.graceful_close.is_held.load(SeqCst) && self.lingers()

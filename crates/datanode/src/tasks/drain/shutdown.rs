@@ -19,9 +19,6 @@ use crate::state::lifecycle::{ClientPortState, DrainState};
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
 const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// Writes that still wait for room for their replies fail this long before the node stops waiting for its clients. A job that was popped
-/// later might never be sent. In a restart, that wait is no longer than this margin, so the writes fail at once.
-const LAST_WRITE_MARGIN: Duration = Duration::from_millis(500);
 /// How long other connections stay open after those with blocking commands were closed.
 pub(crate) const CONSUMER_GRACE: Duration = Duration::from_secs(1);
 /// How long a connection may take to reach the end of a pipeline before it is closed in the middle of one.
@@ -91,11 +88,7 @@ async fn disconnect(node: &Node) {
     // sent a command cannot know that the command did not run.
     let since = || clock::unix_micros().saturating_sub(ACTIVE_WITHIN_MICROS);
     until_none(GRACE_TIMEOUT, || node.clients.count_active_since(since())).await;
-    close_clients(
-        node,
-        Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN),
-    )
-    .await;
+    close_clients(node).await;
     let mut state = node.lifecycle.drain.subscribe();
     let is_drained = |state: &DrainState| matches!(state, DrainState::Drained { .. });
     while state.wait_for(is_drained).await.is_ok_and(|state| state.stays()) {
@@ -154,19 +147,21 @@ pub(crate) async fn until_sentinel_clients_switched(node: &Node) {
 /// Closes the client ports, and each connection after the replies to its present pipeline. Connections with blocking commands
 /// are closed first, and these commands are cancelled without a reply. Then delivers the queued messages.
 ///
-/// The last replies and the messages may each take `timeout`. Blocking commands and pipelines each add up to half of `timeout`.
-pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
+/// The last replies and the messages may each take `drain_timeout_s`. That includes the replies that other nodes still have to fetch.
+pub(crate) async fn close_clients(node: &Node) {
+    if *node.lifecycle.client_ports.borrow() == ClientPortState::Closed {
+        return;
+    }
+    let timeout = Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN);
     node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
     // A Celery worker records a job that it has popped on a second connection, and loses the job if that connection is closed.
     if node.clients.close_consumers() {
-        tokio::time::sleep(CONSUMER_GRACE.min(timeout / 2)).await;
+        tokio::time::sleep(CONSUMER_GRACE).await;
     }
     node.clients.stop_all();
-    until_none(PIPELINE_GRACE.min(timeout / 2), || node.clients.count_serving()).await;
+    until_none(PIPELINE_GRACE, || node.clients.count_serving()).await;
     node.clients.close_all();
-    until_none(timeout.saturating_sub(LAST_WRITE_MARGIN), || node.clients.count()).await;
-    node.clients.cancel_credit_waits();
-    until_none(timeout.min(LAST_WRITE_MARGIN), || node.clients.count()).await;
+    until_none(timeout, || node.clients.count() + node.clients.parked_bytes() as usize).await;
     let _ = tokio::time::timeout(timeout, node.pubsub.broker.flushed()).await;
     node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
 }

@@ -289,7 +289,6 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
     let request = BlockedRequest {
         tracker_id: 0,
         routed_by: crate::state::slots::fence::NOT_FORWARDED,
-        reply_credit: u32::MAX,
         spec,
         db,
         version,

@@ -4,11 +4,9 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use crate::os;
@@ -166,13 +164,6 @@ pub fn all_sent(stream: &TcpStream) -> impl Future<Output = io::Result<()>> + us
         os::limit_unsent(&socket, 1)?;
         TcpStream::from_std(socket.into())?.writable().await
     }
-}
-
-/// Returns whether the runtime has seen that the peer has closed its sending side, even if bytes before that end are still unread.
-pub fn is_read_closed(stream: &TcpStream) -> bool {
-    let ready =
-        pin!(stream.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
-    matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
 }
 
 /// Returns the connection's file descriptor.

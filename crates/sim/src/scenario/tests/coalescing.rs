@@ -197,28 +197,20 @@ fn a_large_reply_is_copied_only_up_to_a_limit_and_the_other_reads_are_sent_again
     let value = "v".repeat(75_000);
     client.call(["SET", &key, &value]).ok();
     client.pipeline([["GET", &key]; 8]).iter().for_each(|reply| reply.is(value.as_str()));
-    assert_eq!(near.info("annulet_coalesced_reads"), 3, "four replies fit into the credit");
+    assert_eq!(near.info("annulet_coalesced_reads"), 1, "two replies fill the window");
     assert_eq!(cluster::total("keyspace_hits"), 8);
 }
 
 #[test]
-fn reads_are_taken_out_of_a_pipeline_only_if_their_replies_are_known_to_be_small() {
-    let ([near, far], mut clients, small) = start();
+fn a_parked_reply_goes_to_the_readers_that_have_room_and_no_read_runs_twice() {
+    let ([near, far], mut clients, key) = start();
     near.call("CONFIG SET maxmemory-clients 8mb").ok();
-    let large = key_in(|slot| {
-        cluster::owners()[slot.index()] == Some(far) && slot != Slot::of_key(small.as_bytes())
-    });
-    far.call(["SET", &large, &"v".repeat(300_000)]).ok();
-    // Only the first client has credit for the large value. The other two are declined, and share their second attempt.
-    for coalesced in [1, 1 + 1 + 2] {
-        together(near, || {
-            clients.iter_mut().for_each(|it| it.send_all([["GET", &large], ["GET", &small]]));
-        });
-        for client in &mut clients {
-            assert_eq!(client.read().text().len(), 300_000);
-            client.read().is("1");
-        }
-        assert_eq!(near.info("annulet_coalesced_reads"), coalesced);
+    for (value_bytes, hits) in [(300_000, 3), (600_000, 6)] {
+        far.call(["SET", &key, &"v".repeat(value_bytes)]).ok();
+        together(near, || clients.iter_mut().for_each(|it| it.send(["GET", &key])));
+        clients.iter_mut().for_each(|it| assert_eq!(it.read().text().len(), value_bytes));
+        assert_eq!(near.info("annulet_coalesced_reads"), 2, "only the smaller value is copied");
+        assert_eq!(cluster::total("keyspace_hits"), hits);
     }
 }
 

@@ -51,7 +51,7 @@ impl PeerLink {
         if now < self.state.borrow().receiving_until_ms {
             return;
         }
-        let late = self.state.borrow().pending.ids(|in_flight| in_flight.deadline <= now);
+        let late = self.state.borrow().pending.ids(|it| it.deadline <= now && !it.is_parked);
         for id in late {
             let (in_flight, unsent) = {
                 let mut state = self.state.borrow_mut();

@@ -1,8 +1,10 @@
 //! The frame that forwards a blocking command such as BLPOP, and the body of its answer.
 
+use std::sync::Arc;
+
 use annulet_resp::{Args, Version};
 use annulet_store::Db;
-use bytes::{BufMut, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::{DIGITS_MAX, decimal, parse_request};
 use crate::blocked_clients::ArrivalOrder;
@@ -27,8 +29,8 @@ pub(crate) struct BlockRequest<'a> {
     pub(crate) budget_ms: u64,
     /// The version of the cluster topology that the forwarding node used to find the owner of the slot.
     pub(crate) topology: u64,
-    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
-    pub(crate) reply_credit: u32,
+    /// A reply of more bytes is parked.
+    pub(crate) window_bytes: u32,
     pub(crate) request: &'a [u8],
     /// The encoded [id](super::dedup) of the command. The owner uses it to recognize the retry of a command that
     /// has already run. Empty if the command will not be retried.
@@ -40,7 +42,7 @@ pub(crate) struct BlockRequest<'a> {
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 9];
-        let [id, db, version, micros, random, budget, topology, credit, tracker_id] = &mut numbers;
+        let [id, db, version, micros, random, budget, topology, window, tracker_id] = &mut numbers;
         let args: [&[u8]; 13] = [
             b"BLOCK",
             decimal(id, self.id),
@@ -51,7 +53,7 @@ impl<'a> BlockRequest<'a> {
             if self.has_waited { b"1" } else { b"0" },
             decimal(budget, self.budget_ms),
             decimal(topology, self.topology),
-            decimal(credit, self.reply_credit.into()),
+            decimal(window, self.window_bytes.into()),
             self.request,
             self.ids,
             decimal(tracker_id, self.tracker_id),
@@ -80,7 +82,7 @@ impl<'a> BlockRequest<'a> {
             },
             budget_ms: number(args.at(7))?,
             topology: number(args.at(8))?,
-            reply_credit: number(args.at(9))?,
+            window_bytes: number(args.at(9))?,
             request: args.at(10),
             ids: args.get(11).unwrap_or_default(),
             tracker_id: args.get(12).map_or(Some(0), number)?,
@@ -89,35 +91,37 @@ impl<'a> BlockRequest<'a> {
 }
 
 /// Encodes the outcome of a forwarded blocking command, for the answer to the client's node. The first byte says which kind of outcome
-/// follows.
-pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
-    let mut out = BytesMut::new();
-    match outcome {
+/// follows. A reply is not copied.
+pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> [Bytes; 3] {
+    let mut rest = BytesMut::new();
+    let (kind, reply) = match outcome {
         WaitOutcome::Reply(done) => {
-            out.put_u8(b'=');
-            out.put_slice(&done.reply);
-            done.report.append_to(&mut out);
+            done.report.append_to(&mut rest);
+            ("=", Bytes::from_owner(SharedBytes(Arc::clone(&done.reply))))
         }
-        WaitOutcome::NotRun => out.put_u8(b'-'),
-        WaitOutcome::NeedsCredit(bytes) => {
-            out.put_u8(b'>');
-            out.put_slice(decimal(&mut [0; DIGITS_MAX], (*bytes).into()));
-        }
+        WaitOutcome::NotRun => ("-", Bytes::new()),
         WaitOutcome::Again(args) => {
-            out.put_u8(b'+');
-            annulet_resp::write_request(&mut out, args.as_args().iter());
+            annulet_resp::write_request(&mut rest, args.as_args().iter());
+            ("+", Bytes::new())
         }
+    };
+    [kind.into(), reply, rest.freeze()]
+}
+
+struct SharedBytes(Arc<Vec<u8>>);
+
+impl AsRef<[u8]> for SharedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
     }
-    out
 }
 
 /// Decodes the outcome of a blocking command that [`encode_outcome`] has written. Returns `None` if the bytes are malformed.
 pub(crate) fn decode_outcome(bytes: &[u8]) -> Option<WaitOutcome> {
     match bytes.split_first()? {
         (b'=', pending) => CallReport::split(pending)
-            .map(|(reply, report)| WaitOutcome::Reply(Completion::decode(reply, report))),
+            .map(|(reply, report)| WaitOutcome::Reply(Completion::decode(reply, report).into())),
         (b'-', _) => Some(WaitOutcome::NotRun),
-        (b'>', bytes) => number(bytes).map(WaitOutcome::NeedsCredit),
         (b'+', pending) => parse_request(pending).map(WaitOutcome::Again),
         _ => None,
     }

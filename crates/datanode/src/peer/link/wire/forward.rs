@@ -5,7 +5,7 @@
 //! the diagram gives their sizes in bytes.
 //!
 //! ```text
-//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 credit:4 id:8 topology:8 tracker:8   requests   ids   duplicates
+//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 window:4 priority:1 index:1 id:8 topology:8 tracker:8   requests   ids   duplicates
 //! RES count:2 id:8   cell:4 for each command   replies
 //! ```
 
@@ -14,10 +14,11 @@ use annulet_store::Db;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::LIMITS;
+use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::stall::Stall;
 use crate::state::stats::CallReport;
 
-const REQUEST_HEADER_BYTES: usize = 45;
+const REQUEST_HEADER_BYTES: usize = 47;
 const RESPONSE_HEADER_BYTES: usize = 13;
 /// This bit of the field `resp` is set if the frame ends with [`ForwardRequest::duplicates`].
 const HAS_DUPLICATES: u8 = 0x80;
@@ -61,8 +62,10 @@ pub(crate) struct ForwardRequest<'a> {
     /// If a slot is unavailable at the receiving node, for example during a migration, the commands may wait there for this many
     /// milliseconds.
     pub(crate) budget_ms: u64,
-    /// The [credit](crate::state::clients::reply_credit) in bytes for all replies of the frame.
-    pub(crate) reply_credit: u32,
+    /// The commands run until their replies have this many bytes. A single reply that is larger is parked.
+    pub(crate) window_bytes: u32,
+    /// The priority of the command with this index. All other commands are [early](ReplyPriority::Early).
+    pub(crate) priority: (ReplyPriority, u8),
     /// The version of the cluster topology that the forwarding node used. If the receiving node has an older version, it waits for
     /// this version before it answers that it does not own a slot.
     pub(crate) topology: u64,
@@ -96,7 +99,8 @@ impl<'a> ForwardRequest<'a> {
         fields.put_u16_le(self.ids.len() as u16);
         fields.put_u32_le(self.requests.len() as u32);
         fields.put_u32_le(u32::try_from(self.budget_ms).unwrap_or(u32::MAX));
-        fields.put_u32_le(self.reply_credit);
+        fields.put_u32_le(self.window_bytes);
+        fields.put_slice(&[self.priority.0.number() as u8, self.priority.1]);
         fields.put_u64_le(self.id);
         fields.put_u64_le(self.topology);
         fields.put_u64_le(self.tracker_id);
@@ -140,7 +144,11 @@ impl<'a> ForwardRequest<'a> {
         let (ids, duplicates) = rest.split_at(ids_bytes);
         let frame = Self {
             budget_ms: fields.get_u32_le().into(),
-            reply_credit: fields.get_u32_le(),
+            window_bytes: fields.get_u32_le(),
+            priority: match ReplyPriority::ALL.get(usize::from(fields.get_u8())) {
+                Some(priority) => (*priority, fields.get_u8()),
+                None => return Decoded::Malformed,
+            },
             id: fields.get_u64_le(),
             topology: fields.get_u64_le(),
             tracker_id: fields.get_u64_le(),
@@ -168,13 +176,11 @@ pub(crate) enum ForwardResult<'a> {
     /// The command did not run, because its slot was unavailable at the owner until the deadline. The value says why, for example a
     /// migration.
     Stalled(Stall),
-    /// The command did not run, because earlier commands of the same batch have used up the limit on reply bytes or on running time.
+    /// The command did not run, because earlier commands of the same batch have used up the window or the limit on running time.
     /// The command can be sent again at once.
     Again,
-    /// The command did not run, because its reply needs a credit of this many bytes.
-    NeedsCredit(u32),
-    /// The command did not run. Either too many commands were waiting at the receiving node, or the network delayed this command for
-    /// too long.
+    /// The command did not run. Too many commands were waiting at the receiving node, that node had no room for the reply, or the network
+    /// delayed this command for too long.
     Overloaded,
     /// The command did not run, because the receiving node cannot parse this command or an earlier command of the same batch.
     Malformed,
@@ -194,8 +200,6 @@ const OVERLOADED_CODE: i32 = -4;
 /// The base of the result codes for forwarded commands that timed out because their slot was unavailable. The code is this number
 /// minus the number of the reason (a [`Stall`]).
 const FIRST_STALL_CODE: i32 = -16;
-/// The code for a command that needs credit is this number minus the bytes that it needs.
-const FIRST_CREDIT_CODE: i32 = -1024;
 
 /// Writes the answer to a batch of forwarded commands (a `RES` message). The answer begins with a table of the commands' outcomes,
 /// which is filled in while the replies are appended.
@@ -248,7 +252,6 @@ impl ResultWriter {
             ForwardStatus::NotOwner => NOT_OWNER,
             ForwardStatus::Stalled(stall) => FIRST_STALL_CODE - stall as i32,
             ForwardStatus::Again => AGAIN,
-            ForwardStatus::NeedsCredit(bytes) => FIRST_CREDIT_CODE.saturating_sub_unsigned(bytes),
             ForwardStatus::Overloaded => OVERLOADED_CODE,
             ForwardStatus::Malformed => BAD,
         };
@@ -270,7 +273,6 @@ pub(crate) enum ForwardStatus {
     NotOwner,
     Stalled(Stall),
     Again,
-    NeedsCredit(u32),
     Overloaded,
     Malformed,
 }
@@ -320,9 +322,6 @@ impl<'a> ForwardResponse<'a> {
             DEFERRED => ForwardResult::Deferred,
             NOT_OWNER => ForwardResult::NotOwner,
             AGAIN => ForwardResult::Again,
-            _ if cell <= FIRST_CREDIT_CODE => {
-                ForwardResult::NeedsCredit(FIRST_CREDIT_CODE.abs_diff(cell))
-            }
             ..=FIRST_STALL_CODE => Stall::ALL
                 .get(FIRST_STALL_CODE.abs_diff(cell) as usize)
                 .map_or(ForwardResult::Malformed, |stall| ForwardResult::Stalled(*stall)),

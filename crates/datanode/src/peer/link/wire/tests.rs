@@ -10,6 +10,7 @@ use super::forward::*;
 use super::*;
 use crate::durability::dedup::{LostAttempts, RequestId, SendTime};
 use crate::exec::blocking::WaitOutcome;
+use crate::state::clients::reply_room::{ReplyClass, ReplyPriority};
 use crate::state::stall::Stall;
 use crate::state::stats::{CallReport, Completion};
 use crate::tests::recorded_frames::assert_recorded;
@@ -87,7 +88,7 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     results.set(&mut out, 1, ForwardStatus::NotOwner);
     results.set(&mut out, 4, ForwardStatus::Malformed);
     results.set(&mut out, 5, ForwardStatus::Overloaded);
-    results.set(&mut out, 6, ForwardStatus::NeedsCredit(512 << 20));
+    results.set(&mut out, 6, ForwardStatus::Stalled(Stall::ReplyRoom));
     results.set(&mut out, 7, ForwardStatus::Again);
     results.set(&mut out, 8, ForwardStatus::Stalled(Stall::Busy));
     let bytes = &out["before".len()..];
@@ -112,7 +113,7 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
             ForwardResult::Reply { reply: b"$-1\r\n", report: b"" },
             ForwardResult::Malformed,
             ForwardResult::Overloaded,
-            ForwardResult::NeedsCredit(512 << 20),
+            ForwardResult::Stalled(Stall::ReplyRoom),
             ForwardResult::Again,
             ForwardResult::Stalled(Stall::Busy),
         ]
@@ -127,7 +128,8 @@ fn forward_request() -> (ForwardRequest<'static>, BytesMut) {
         db: Db::new(15).expect("a database"),
         version: Version::Resp3,
         budget_ms: 5,
-        reply_credit: 70_000,
+        window_bytes: 70_000,
+        priority: (ReplyPriority::Next(ReplyClass::Protected), 2),
         topology: 7,
         count: 1,
         requests: b"*1\r\n$4\r\nPING\r\n",
@@ -190,7 +192,7 @@ fn a_blocking_command_and_its_outcomes_read_as_they_were_written() {
         has_waited: true,
         budget_ms: 6,
         topology: 7,
-        reply_credit: 8,
+        window_bytes: 8,
         request: b"BLPOP q 0\r\n",
         ids: b"ids",
         tracker_id: 9,
@@ -202,13 +204,18 @@ fn a_blocking_command_and_its_outcomes_read_as_they_were_written() {
 
     let report = CallReport { blocked_micros: 9, ..CallReport::default() };
     for (name, outcome) in [
-        ("BLOCK has run", WaitOutcome::Reply(Completion { reply: b":1\r\n"[..].into(), report })),
+        (
+            "BLOCK has run",
+            WaitOutcome::Reply(Completion { reply: b":1\r\n"[..].into(), report }.into()),
+        ),
         ("BLOCK has not run", WaitOutcome::NotRun),
-        ("BLOCK needs credit", WaitOutcome::NeedsCredit(70_000)),
         ("BLOCK is to be repeated", WaitOutcome::Again(OwnedArgs::from_iter(["BLPOP", "q", "1"]))),
     ] {
-        let bytes = encode_outcome(&outcome);
+        let bytes = encode_outcome(&outcome).concat();
         assert_recorded(name, &bytes);
-        assert_eq!(encode_outcome(&decode_outcome(&bytes).expect("an outcome")), bytes);
+        assert_eq!(encode_outcome(&decode_outcome(&bytes).expect("an outcome")).concat(), bytes);
+        let mut copied = BytesMut::new();
+        AnswerFrame { id: 17, is_last: true, body: &bytes }.encode(&mut copied);
+        assert_eq!(AnswerFrame::last_with(17, encode_outcome(&outcome)).concat(), copied);
     }
 }

@@ -61,6 +61,7 @@ pub(crate) trait Executor<O> {
 }
 
 /// What has happened to one command of a batch that was forwarded to another node.
+#[derive(Clone)]
 pub(crate) enum FrameOutcome {
     /// The command has got its final reply.
     Answered,

@@ -33,23 +33,9 @@ impl<O: PartialEq> CommandOrder<O> {
         !self.open.is_empty()
     }
 
-    /// Returns the number of frames that are marked as sent, and have unsettled commands.
-    pub(crate) fn frames_in_flight(&self) -> usize {
-        self.in_flight
-    }
-
-    /// Returns the credit in bytes that is booked for the frames in flight.
-    pub(crate) fn booked_bytes(&self) -> usize {
-        self.booked_bytes
-    }
-
-    /// Gives a frame its `credit`, of which `booked_bytes` are booked until the frame ends.
-    #[inline]
-    pub(crate) fn set_credit(&mut self, id: FrameId, booked_bytes: usize, credit: u32) {
-        if let Some(frame) = &mut self.frames[id] {
-            (frame.booked_bytes, frame.credit) = (booked_bytes, credit);
-            self.booked_bytes += booked_bytes;
-        }
+    /// Returns the number of frames that have unsettled commands, whether they are sent or not.
+    pub(crate) fn frame_count(&self) -> usize {
+        self.in_flight + self.open.len()
     }
 
     /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.

@@ -1,0 +1,39 @@
+//! The answers of one link that exceed their window, and [wait](crate::state::clients::reply_room) until the other node fetches them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use annulet_resp::write_request;
+use bytes::{Bytes, BytesMut};
+
+use crate::state::clients::reply_room::ReplyCharge;
+
+/// The parked answers by the ids of their requests. A request has at most one, because no later command of its frame runs.
+#[derive(Default)]
+pub(crate) struct ParkedAnswers(RefCell<BTreeMap<u64, (Vec<Bytes>, ReplyCharge)>>);
+
+impl ParkedAnswers {
+    /// Keeps the `frame` that answers the command at `index` of a request, and appends the `LARGE` message that announces it.
+    pub(crate) fn park(
+        &self,
+        (id, index): (u64, u32),
+        frame: Vec<Bytes>,
+        charge: ReplyCharge,
+        out: &mut BytesMut,
+    ) {
+        let bytes: usize = frame.iter().map(Bytes::len).sum();
+        let numbers = [id, index.into(), bytes as u64].map(|it| it.to_string());
+        write_request(out, ["LARGE", &numbers[0], &numbers[1], &numbers[2]].map(str::as_bytes));
+        let earlier = self.0.borrow_mut().insert(id, (frame, charge));
+        debug_assert!(earlier.is_none(), "a request has two parked answers");
+    }
+
+    /// Removes and returns the parked answer to a request, if there is one.
+    pub(crate) fn take(&self, id: u64) -> Option<Vec<Bytes>> {
+        self.0.borrow_mut().remove(&id).map(|(frame, _)| frame)
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.take();
+    }
+}
