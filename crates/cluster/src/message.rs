@@ -20,7 +20,7 @@ pub use load::{
     DatabaseLoad, DiskSpace, Load, RecentErrors, ShardingRefusal, SlotSize, UnevictableMemory,
 };
 pub use member_update::MemberUpdate;
-pub use migration_order::{MigrationOrder, Overcommit};
+pub use migration_order::{ImportRoom, MigrationOrder};
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
 pub use traffic::{HotKey, Traffic};

@@ -1,89 +1,80 @@
 //! The memory limit of a node: what counts, what is evicted to keep it, and when a write is refused.
 //!
 //! Entries and their tables count. Requests, replies and scripts are limited by the [`BufferBudget`], and no key is evicted for them.
-//! A background thread keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
-//!
-//! [Expired keys](expiry) go first: before a key is evicted or a write is refused, the slots that have any are scanned.
-//!
-//! Cold strings are [compressed](compression) before keys are evicted. A node that [spills](spill) evicts only when that frees no memory.
+//! The *reclaimer* (`tasks/reclaimer.rs`) keeps some memory free, so that writes do not wait. It follows the rules of [`policy`], and its
+//! steps do not know each other. A write that finds no free memory [makes room itself](write_room).
 //!
 //! The sharded and the unsharded databases share the limit. Each kind has its own policy, and a reserve that the other cannot
 //! take (decision 0045).
 
 pub(crate) mod access_reports;
 pub(crate) mod analysis;
-mod background;
 pub(crate) mod capacity;
 pub(crate) mod compression;
 pub(crate) mod database_sizes;
+pub(crate) mod defrag;
 mod eviction;
-mod expiry;
-mod headroom;
+pub(crate) mod expiry;
 pub(crate) mod largest_keys;
+pub(crate) mod meter;
 mod mode_switch;
+pub(crate) mod policy;
 mod protection;
 pub(crate) mod replicas;
-mod resident;
 pub(crate) mod spill;
 pub(crate) mod totals;
-mod usage;
+mod write_room;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
-use annulet_cluster::message::UnevictableMemory;
+use annulet_cluster::message::{MemberInfo, MemberState, UnevictableMemory};
 use annulet_cluster::view::View;
 use annulet_commands::CommandLimits;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
-use annulet_store::{Db, DbKind, DetachedEntries, Evictor};
+use annulet_store::{DbKind, DetachedEntries, Evictor};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::analysis::CacheAnalysis;
 use self::compression::Compression;
 use self::expiry::ExpiredSearch;
-use self::resident::ResidentMemory;
+use self::policy::{Facts, Level, Machine, USABLE_BYTES_MIN, is_always_full};
 use self::spill::Spill;
-use self::usage::MemoryUsage;
 use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::durability::Durability;
 use crate::pubsub::PubSub;
 use crate::state::buffer_budget::{BudgetInputs, BufferBudget, BufferClass};
 use crate::state::clients::Clients;
-use crate::state::memory_levels::{self as levels, MemoryLevel};
 use crate::state::settings::NodeSettings;
 use crate::state::slots::LocalSlots;
 use crate::state::stats::Stats;
 use crate::state::topology::LocalTopology;
 use crate::util::lazy_free::LazyFree;
 
-/// How often the background thread checks for free memory, if nothing wakes it before.
-const INTERVAL: Duration = Duration::from_millis(10);
-/// How often the background thread checks while the memory of the keys does not change.
-const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the background thread evicts before its other tasks run, in milliseconds. That includes its pauses for the workers.
-const TIME_SLICE_MS: u64 = 7;
+/// How often the reclaimer checks for free memory, if nothing wakes it before.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(10);
+/// How often the reclaimer checks while the memory of the keys does not change.
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the reclaimer works before it measures again, in milliseconds. That includes its pauses for the workers.
+pub(crate) const TIME_SLICE_MS: u64 = 7;
 /// The reply to a read may take this many bytes, however low the limit is.
 const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
-/// Under a lower limit even an empty node is full, as a Redis is. Tools set such a limit to provoke `-OOM`.
-const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// The memory of a node's keys: its limit, compression, spilling and eviction.
 pub(crate) struct Memory {
-    /// The limit in bytes; 0: none.
-    max: AtomicU64,
+    /// `maxmemory` in bytes; 0: none.
+    configured_max: AtomicU64,
+    /// The [limit](Self::max) in bytes, without the allowance for a copy. It is changed only while the settings are locked.
+    limit: AtomicU64,
     /// The most bytes by which the copy of a database may raise the limit: see [`mode_switch`].
     copy_allowance_max: AtomicU64,
-    /// The limit in bytes while it [falls gradually](Self::lower_limit_gradually) to a lower `maxmemory`; 0: none.
-    falling_max: AtomicU64,
     /// See [`Self::nominal_max`].
     nominal_max: AtomicU64,
-    /// The bytes in use below which every write fits.
-    ample_below: AtomicU64,
     /// The limits for buffers, which follow from the memory that the keys leave.
     pub(crate) budget: Arc<BufferBudget>,
     /// Locked while the limits are computed and passed on, so that the last change wins in all of them.
@@ -97,22 +88,24 @@ pub(crate) struct Memory {
     evictions: [EvictionState; 2],
     samples: AtomicU32,
     expired_search: Mutex<ExpiredSearch>,
-    /// Whether the background thread [evicts nothing yet](expiry::ExpiryGrace), and the owners of replicas should remove only expired keys.
+    /// Whether the reclaimer [evicts nothing yet](expiry::ExpiryGrace), and the owners of replicas should remove only expired keys.
     awaits_expiry: AtomicBool,
     /// The [reports of accesses](access_reports) have covered the time before this one, in Unix milliseconds.
     accesses_reported_until: AtomicU64,
-    /// Wakes the idle background thread when a write has found no free memory.
-    shortage: Notify,
-    /// Whether a migration has brought entries since the background thread last measured the growth.
-    has_imported: AtomicBool,
-    /// Set when keys are evicted, or a write finds no free memory. Housekeeping resets it.
-    pub(crate) has_run_short: AtomicBool,
+    /// Wakes the idle reclaimer when a write has found no free memory.
+    pub(crate) shortage: Notify,
+    /// Whether a migration has brought entries since the reclaimer last measured the growth.
+    pub(crate) has_imported: AtomicBool,
+    /// See [`Facts::are_keys_wanted`].
+    pub(crate) are_keys_wanted: AtomicBool,
+    /// See [`Facts::is_sparse`].
+    pub(crate) is_sparse: AtomicBool,
+    /// Whether growing writes wait, because the machine is full and the node is making room. The end is a change of the node.
+    pub(crate) holds_writes: AtomicBool,
     /// Number of evicted keys.
     pub(crate) evicted: AtomicU64,
     /// Bytes of the evicted keys.
     evicted_bytes: AtomicU64,
-    /// Resident memory of the process compared with the bytes in use.
-    pub(crate) resident: ResidentMemory,
     pub(crate) compression: Compression,
     /// Whether a command may meet a spilled value, or the node runs in a test mode that acts after each command.
     pub(crate) has_command_hooks: bool,
@@ -188,7 +181,7 @@ impl Memory {
             pubsub,
         } = dependencies;
         let config = &settings.initial;
-        resident::check_room_for_huge_pages(config);
+        meter::check_room_for_huge_pages(config);
         let max = config.maxmemory_bytes().unwrap_or(0);
         let budget_inputs = Mutex::new(BudgetInputs {
             node_bytes: process::memory_limit_bytes(),
@@ -202,10 +195,10 @@ impl Memory {
             budget_inputs,
             lazy_free: LazyFree::default(),
             keys_turn: tokio::sync::Mutex::default(),
-            max: AtomicU64::new(max),
+            configured_max: AtomicU64::new(max),
+            limit: AtomicU64::new(max),
             copy_allowance_max: AtomicU64::new(0),
             nominal_max: AtomicU64::new(nominal_max(config)),
-            ample_below: AtomicU64::new(ample_below(max)),
             commands: CommandLimits::new(usable(max)),
             evictions: DbKind::ALL
                 .map(|kind| EvictionState::new(kind, config.eviction_policy(kind))),
@@ -215,11 +208,11 @@ impl Memory {
             awaits_expiry: AtomicBool::new(false),
             accesses_reported_until: AtomicU64::new(clock::unix_millis()),
             has_imported: AtomicBool::new(false),
-            falling_max: AtomicU64::new(0),
-            has_run_short: AtomicBool::new(false),
+            are_keys_wanted: AtomicBool::new(false),
+            is_sparse: AtomicBool::new(false),
+            holds_writes: AtomicBool::new(false),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
-            resident: ResidentMemory::default(),
             compression: Compression::new(),
             has_command_hooks: spill.is_some() || config.compress_eagerly,
             spill: spill.map(Box::new),
@@ -238,26 +231,47 @@ impl Memory {
     }
 
     /// Returns the limit that is in effect, in bytes; 0: none. It is higher than `maxmemory` while a database is being copied, and
-    /// while the node [adapts](Self::adapt_to_limit) to a lower `maxmemory`.
+    /// while the node [adapts](Self::adapt_to_limit) to a lower `maxmemory`. It is lower while holes fill the machine.
     pub(crate) fn max(&self) -> u64 {
-        match self.with_copy_allowance(self.configured_max()) {
-            0 => 0,
-            max => max
-                .max(self.compression.interim_max.load(Relaxed))
-                .max(self.falling_max.load(Relaxed)),
-        }
+        self.with_copy_allowance(self.limit.load(Relaxed))
     }
 
     /// Keeps a higher limit for a while if the keys exceed `maxmemory`, so that no more of them are evicted than necessary. To be called
     /// after `maxmemory` or a policy has changed, before the settings are unlocked: eviction reads the limit under that lock.
     pub(crate) fn adapt_to_limit(&self) {
-        self.compress_before_evicting();
-        self.lower_limit_gradually();
+        let goal = self.with_copy_allowance(self.configured_max());
+        if goal == 0 || self.counted_bytes() <= goal {
+            return self.limit.store(self.configured_max(), Relaxed);
+        }
+        self.compress_urgently();
+        let machine = Machine { bytes: process::memory_limit_bytes(), ..Machine::default() };
+        let mut facts = self.facts(Facts { machine, ..Facts::default() });
+        facts.usage.max = u64::MAX;
+        self.store_next_limit(&facts);
+    }
+
+    /// Moves the limit by one round of the reclaimer. Returns the reclaimer's `own` facts with all others.
+    pub(crate) fn update_limit(&self, own: Facts) -> Facts {
+        let _settings = self.settings.current.lock();
+        let facts = self.facts(own);
+        // The allowance for a copy may grow between two of its readings, which must not look like another limit.
+        if self.limit.load(Relaxed) != self.configured_max() || facts.has_urgent_defrag_ended {
+            self.store_next_limit(&facts);
+        }
+        self.facts(own)
+    }
+
+    fn store_next_limit(&self, facts: &Facts) {
+        let allowance = facts.goal - self.configured_max();
+        self.limit.store(
+            facts.next_limit().saturating_sub(allowance).max(self.configured_max() / 2),
+            Relaxed,
+        );
     }
 
     /// Returns `maxmemory` in bytes; 0: none.
     pub(crate) fn configured_max(&self) -> u64 {
-        self.max.load(Relaxed)
+        self.configured_max.load(Relaxed)
     }
 
     /// Returns the limit from which the node's weight follows, in bytes; 0: none. With "auto" it is not divided among the nodes of this
@@ -281,20 +295,15 @@ impl Memory {
         self.lazy_free.free_large(garbage, self.budget.limit(BufferClass::LazyFree));
     }
 
-    /// Wakes the background eviction, if it is idle.
+    /// Wakes the reclaimer, if it is idle.
     pub(crate) fn note_shortage(&self) {
         self.shortage.notify_one();
     }
 
-    /// Notes that a migration has brought entries.
-    pub(crate) fn note_import(&self) {
-        self.has_imported.store(true, Relaxed);
-    }
-
     /// Sets the limit in bytes; 0: none.
     pub(crate) fn set_max(&self, bytes: u64) {
-        self.max.store(bytes, Relaxed);
-        self.ample_below.store(ample_below(bytes), Relaxed);
+        self.configured_max.store(bytes, Relaxed);
+        self.limit.store(bytes, Relaxed);
         self.commands.maxmemory.store(usable(bytes), Relaxed);
         self.clients.set_maxmemory(usable(bytes));
         self.update_budget(|inputs| inputs.maxmemory = bytes);
@@ -328,14 +337,39 @@ impl Memory {
 
     /// Sets the limit to `maxmemory`.
     ///
-    /// With "auto" the DataNodes on this machine share its memory. That depends on the members that the node knows now, and stays
-    /// when others start later.
+    /// With "auto" the DataNodes on this machine share its memory.
     pub(crate) fn set_limit(&self, config: &Config) {
-        let nodes = self.nodes_sharing_memory(config);
+        self.set_limit_among(config, self.nodes_sharing_memory(config));
+    }
+
+    /// Lowers an "auto" limit if further nodes use this node's memory. It does not rise when they leave, because they may only be
+    /// restarting. A joining node does not count yet: it takes slots first, so that fewer keys are evicted.
+    pub(crate) fn share_with_neighbours(&self) {
+        let view = self.topology.view();
+        let me = self.topology.me();
+        let shares = |it: &&MemberInfo| {
+            it.node.id != me.id
+                && it.state == MemberState::Active
+                && process::shares_memory_with(it.pid)
+        };
+        let nodes = 1 + self.neighbours(&view).filter(shares).count() as u64;
+        let config = self.settings.current.lock();
+        if self.nodes_sharing_memory(&config) > 1
+            && self.configured_max() > self.nominal_max() / nodes
+        {
+            self.set_limit_among(&config, nodes);
+            self.adapt_to_limit();
+            drop(config);
+            let mebibytes = self.configured_max() >> 20;
+            tracing::info!("{nodes} nodes share this machine, so maxmemory is now {mebibytes} MiB");
+        }
+    }
+
+    fn set_limit_among(&self, config: &Config, nodes: u64) {
         self.nominal_max.store(nominal_max(config), Relaxed);
         self.set_max(self.nominal_max() / nodes);
         self.update_budget(|inputs| inputs.node_bytes = process::memory_limit_bytes() / nodes);
-        resident::check_room_for_huge_pages(config);
+        meter::check_room_for_huge_pages(config);
         // Writes that wait for memory may fit under the new limit.
         self.slots.changed();
     }
@@ -378,11 +412,18 @@ impl Memory {
 
     /// Returns the number of members of `view` on this machine, which is at least 1.
     pub(crate) fn members_on_this_machine(&self, view: &View) -> u64 {
-        let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+        self.neighbours(view).count().max(1) as u64
+    }
+
+    fn neighbours<'v>(&'v self, view: &'v View) -> impl Iterator<Item = &'v MemberInfo> {
+        let host = |address: &'v str| address.rsplit_once(':').map(|(host, _)| host);
         let here = host(&self.settings.resolved.announce.client);
-        let neighbours =
-            view.members().iter().filter(|member| host(&member.addresses.client) == here);
-        neighbours.count().max(1) as u64
+        view.members().iter().filter(move |member| host(&member.addresses.client) == here)
+    }
+
+    /// Returns the bytes that the node has beside its keys when it is full.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        self.machine_bytes().saturating_sub(self.configured_max())
     }
 
     /// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policies evict nothing.
@@ -407,7 +448,7 @@ impl Memory {
     /// Waits while compression or the spiller is making room for `bytes` of keys that another node has sent.
     pub(crate) async fn until_room_for_import(&self, bytes: usize) {
         compression::until_room_for_import(self, bytes as u64).await;
-        spill::until_room_for_import(self).await;
+        spill::until_room(self).await;
     }
 
     /// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.
@@ -415,45 +456,16 @@ impl Memory {
         self.slots.keyspace().used_bytes() + self.clients.buffer_bytes()
     }
 
-    /// Returns the bytes that must not exceed the limit: those of the keys, and those that removed keys have left unused in
-    /// pages which the system cannot get back yet.
+    /// Returns the bytes that must not exceed the limit: those of the keys and their tables.
     #[inline]
-    fn counted_bytes(&self) -> u64 {
-        self.slots.keyspace().used_bytes() + self.resident.wasted()
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        self.slots.keyspace().used_bytes()
     }
 
-    /// Returns whether the keys alone are above a level of the limit.
-    fn is_above(&self, level: MemoryLevel) -> bool {
+    /// Returns whether the keys are above a level of the limit.
+    fn is_above(&self, level: Level) -> bool {
         let max = self.max();
-        max > 0 && self.slots.keyspace().used_bytes() > level.of(max)
-    }
-
-    /// Returns the limit in bytes up to which a request is admitted.
-    ///
-    /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
-    /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
-    fn limit_for(&self, db: Db, request: Option<Args<'_>>, usage: MemoryUsage) -> u64 {
-        let max = request.map_or(usage.max, |it| spill::admission_limit(self, it, usage.max));
-        if usage.evicts(db.kind()) {
-            return max;
-        }
-        max - (2 * request.map_or(0, request_bytes) as u64)
-            .min(levels::LARGE_WRITE_REFUSAL.margin(max))
-    }
-
-    /// Returns whether a command that needs memory in `db` may run without evicting.
-    #[inline(always)]
-    pub(crate) fn is_below_limit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        self.configured_max() == 0
-            || self.counted_bytes() < self.ample_below.load(Relaxed)
-            || self.fits_near_limit(db, request)
-    }
-
-    #[inline(never)]
-    fn fits_near_limit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        let usage = MemoryUsage::of(self);
-        !is_always_full(usage.max)
-            && usage.excess_bytes(db.kind(), self.limit_for(db, request, usage)) == 0
+        max > 0 && self.counted_bytes() > level.of(max)
     }
 }
 
@@ -462,27 +474,13 @@ fn nominal_max(config: &Config) -> u64 {
     config.maxmemory_bytes().unwrap_or_else(|| match process::memory_limit_bytes() {
         // The memory of the machine is unknown.
         u64::MAX => 0,
-        bytes => levels::AUTO_MAXMEMORY.of(bytes),
+        bytes => policy::AMPLE.of(bytes),
     })
-}
-
-/// Returns whether no write fits under the limit `max`.
-fn is_always_full(max: u64) -> bool {
-    (1..USABLE_BYTES_MIN).contains(&max)
 }
 
 /// Returns the limit from which those of buffers and values follow, so that a client can still read, and raise `max`.
 fn usable(max: u64) -> u64 {
     if is_always_full(max) { USABLE_BYTES_MIN } else { max }
-}
-
-/// Returns the bytes in use below which every write fits under the limit `max`.
-fn ample_below(max: u64) -> u64 {
-    if is_always_full(max) {
-        0
-    } else {
-        levels::LARGE_WRITE_REFUSAL.of(max) - levels::RESERVE.of(max)
-    }
 }
 
 fn request_bytes(request: Args<'_>) -> usize {

@@ -11,7 +11,6 @@ pub(crate) mod buffer_budget;
 pub(crate) mod clients;
 pub(crate) mod lifecycle;
 pub(crate) mod lock_time;
-pub(crate) mod memory_levels;
 pub(crate) mod migration;
 pub(crate) mod mode_switch;
 pub(crate) mod near_cache;

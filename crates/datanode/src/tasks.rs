@@ -12,7 +12,8 @@
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
 //! | [`handover`] | control | hands the slots to their replicas before a planned restart |
 //! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
-//! | [`housekeeping`] | its own | active expiry, reports of accesses, defragmentation, measurements |
+//! | [`housekeeping`] | its own | active expiry, reports of accesses, measurements |
+//! | [`reclaimer`] | its own | keeps memory free for writes: expires, evicts, and starts compression, spilling and defragmentation |
 //! | [`mode_switch`] | that of the housekeeping | copies a database whose mode is being switched, and deletes its hidden keys afterwards |
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
@@ -27,5 +28,6 @@ pub(crate) mod mode_switch;
 pub(crate) mod near_cache;
 pub(crate) mod node_lease;
 pub(crate) mod persistence;
+pub(crate) mod reclaimer;
 pub(crate) mod replication;
 pub(crate) mod watchdog;

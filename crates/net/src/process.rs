@@ -1,6 +1,6 @@
 //! Statistics of this process and machine from the operating system and the allocator, and signals between a parent and its children.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use rustix::process::{Pid, Signal};
@@ -83,6 +83,8 @@ pub fn set_retention_hook(hook: RetentionHook) {
 /// Returns freed memory to the system at once, instead of when the allocator does so itself. Only whole free pages can
 /// be returned. Does nothing when [`set_retention_hook`] was not called.
 pub fn release_free_memory() {
+    #[cfg(annulet_sim)]
+    crate::sim::machine::defragment();
     let is_conserving = IS_CONSERVING.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(retain) = RETENTION_HOOK.get().filter(|_| !*is_conserving) {
         retain(false);
@@ -100,8 +102,28 @@ pub fn conserve_memory(conserves: bool) {
     }
 }
 
+static HAS_HUGE_PAGES: AtomicBool = AtomicBool::new(!cfg!(annulet_sim));
+
+/// Returns whether [`prefault`] is useful: the process may get huge pages, and its allocator keeps free ones.
+pub fn may_prefault() -> bool {
+    HAS_HUGE_PAGES.load(Relaxed)
+        && RETENTION_HOOK.get().is_some()
+        && IS_CONSERVING.try_lock().is_ok_and(|it| !*it)
+}
+
+/// Leaves the allocator a few free megabytes that are resident already. The kernel takes up to a millisecond to clear a huge page, and
+/// the thread that touches the page first waits for that.
+pub fn prefault() {
+    const BYTES: usize = 6 << 20;
+    let mut block = Vec::<u8>::with_capacity(BYTES);
+    for byte in block.spare_capacity_mut().iter_mut().step_by(1 << 20) {
+        std::hint::black_box(byte.write(0));
+    }
+}
+
 /// Keeps the process from getting further transparent huge pages, until it ends.
 pub fn disable_huge_pages() {
+    HAS_HUGE_PAGES.store(false, Relaxed);
     #[cfg(not(annulet_sim))]
     os::disable_huge_pages();
 }
@@ -109,6 +131,10 @@ pub fn disable_huge_pages() {
 /// Returns the bytes between allocations in the pages that the allocator uses now; 0 when [`set_allocator_stats_hook`] was not called.
 /// Takes tens of microseconds.
 pub fn fragmentation_bytes() -> u64 {
+    #[cfg(annulet_sim)]
+    if let Some(machine) = crate::sim::machine::current() {
+        return machine.movable_bytes + machine.lasting_bytes;
+    }
     let stats = STATS_HOOK.get().and_then(|hook| hook());
     stats.map_or(0, |stats| {
         stats.active_bytes.saturating_sub(stats.allocated_bytes + stats.slack_bytes)
@@ -163,12 +189,25 @@ pub fn reserve_memory(bytes: u64) {
 /// `u64::MAX`: there is no limit. Later calls return the same value.
 pub fn memory_limit_bytes() -> u64 {
     static LIMIT: OnceLock<u64> = OnceLock::new();
+    #[cfg(annulet_sim)]
+    if let Some(machine) = crate::sim::machine::current() {
+        return machine.bytes;
+    }
     let read = || {
         let shared = os::system_memory_bytes().into_iter().chain(os::container_limit_bytes()).min();
         let own = shared.map(|shared| shared - RESERVED_BYTES.load(Relaxed).min(shared / 2));
         own.into_iter().chain(os::free_address_space_bytes()).min()
     };
     *LIMIT.get_or_init(|| unless_simulated(read).unwrap_or(u64::MAX))
+}
+
+/// Returns whether another process of this machine takes its memory from the same limit as this one. In a container, it has to be in the
+/// same control group.
+pub fn shares_memory_with(pid: u32) -> bool {
+    let groups = |process: &str| std::fs::read(format!("/proc/{process}/cgroup")).ok();
+    let is_contained = os::container_limit_bytes().is_some_and(|it| it < system_memory_bytes());
+    // The first processes of two containers have the same id.
+    !is_contained || pid != id() && groups(&pid.to_string()) == groups("self")
 }
 
 /// Reads a figure of the real machine, which says nothing about the hosts of a simulation.

@@ -4,6 +4,7 @@
 //! host is running. Everything here follows from the seed of the run.
 
 pub mod firewall;
+pub mod machine;
 pub mod thread;
 pub mod trap;
 
@@ -110,6 +111,7 @@ pub fn begin(seed: u64) {
     DRIFTING.with_borrow_mut(BTreeMap::clear);
     PAUSED.with_borrow_mut(BTreeMap::clear);
     firewall::clear();
+    machine::clear();
     trap::clear();
     crate::fs::sim::remove_disks();
     OUTSIDE.set(Random::new(seed, u64::MAX));

@@ -42,6 +42,6 @@ pub use slot::{
     SlotOwnership, SpilledEntries, WatchToken, WrongType,
 };
 pub use slot::{DatabaseFlushed, KeySize, split_effects, translate_effects};
-pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
+pub use slot::{DefragCursor, DefragStep, DumpAborted, DumpDecoder, DumpedEntry};
 pub use slot::{KeyEvent, KeySampler, KeyState, KeyUse, SAMPLED_KEY_BYTES_MAX};
 pub use table::DetachedEntries;

@@ -34,7 +34,7 @@ mod tree;
 pub(crate) use any_collection::TypeVisitor;
 pub use any_collection::{AnyCollection, CollectionType, Type};
 pub use byte_strings::ByteStrings;
-pub(crate) use copy_on_write::take_copied_bytes;
+pub(crate) use copy_on_write::{MOVED_BYTES_MAX, take_copied_bytes};
 pub use hash::{Field, Hash, HashView};
 pub use hash_edit::{HashChange, HashEdit, HashRows};
 pub use list::{List, ListEdit, ListPositions, ListRange, ListView};
@@ -101,6 +101,10 @@ pub trait Collection: CollectionType + Clone + Default + Send + Sync + 'static {
 
     /// Returns whether an unchanged clone shares all pages.
     fn is_shared(&self) -> bool;
+
+    /// Copies the page at `position` to new allocations, if a clone shares it. Returns the position of the next page, `None` at the end.
+    /// The first position is 0, and any other one is valid.
+    fn reallocate(&mut self, position: usize) -> Option<usize>;
 
     /// Appends the encoding of an edit to `out`.
     fn encode(edit: Self::Edit<'_>, out: &mut Vec<u8>);

@@ -50,9 +50,9 @@ fn compare(shape: &str, keys: u32, write: impl Fn(&Keyspace<()>, u32, usize)) {
     }
     agree("half removed");
     for slot in Slot::all() {
-        let mut place = Some(0);
+        let mut place = Some(Default::default());
         while let Some(from) = place {
-            place = keyspace.lock(slot).entries().defrag(from, 256).1;
+            place = keyspace.lock(slot).entries().defrag(from, 256).next;
         }
     }
     agree("packed");

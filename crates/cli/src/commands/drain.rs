@@ -19,6 +19,13 @@ const POLLS_PER_STATUS: u32 = 5;
 pub(crate) async fn run(args: &DrainArgs) -> CliResult {
     let mut namenode = AdminClient::connect(&args.admin).await?;
     let mut left = find(&args.node, &mut namenode).await?;
+    if left.drain_evicts_bytes > 0 {
+        let megabytes = left.drain_evicts_bytes.div_ceil(1_000_000);
+        print_text(
+            args,
+            &format!("the other nodes are full, and will evict about {megabytes} MB of keys"),
+        )?;
+    }
     request_drain(args, &left, &mut namenode).await?;
     let began_ms = clock::boot_millis();
     let slots = left.slots;
@@ -59,7 +66,7 @@ pub(crate) async fn run(args: &DrainArgs) -> CliResult {
                 let reason =
                     node.drain_error.as_deref().unwrap_or("the NameNode's log has the reason");
                 return Err(CliError::Failed(format!(
-                    "the drain was aborted, and {} is {} again; its keys are safe; {reason}",
+                    "the drain was aborted, and {} is {} again; {reason}",
                     node.id,
                     node.state.as_str()
                 )));

@@ -27,4 +27,4 @@ pub(super) use self::member::{HealthCheck, IdTakeover, Member, Standing};
 pub(super) use self::migrations::{MigrationBatch, Migrations};
 pub(super) use self::observations::{LossHistory, LossRecord};
 pub(super) use self::phase::{HaltCause, Phase, Rebuild, ReportedDeparture};
-pub(super) use self::plan::{MemberFacts, Placement, Plan, PlanBasis, PlanRequests, Reason};
+pub(super) use self::plan::{Drain, MemberFacts, Placement, Plan, PlanBasis, PlanRequests, Reason};

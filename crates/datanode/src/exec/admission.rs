@@ -1,5 +1,7 @@
 //! The admission step: the only way for a command to reach the entries of a slot.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use annulet_cluster::slot::Access;
 use annulet_cluster::slot::SlotState;
 use annulet_commands::{
@@ -284,7 +286,7 @@ fn lock_all<'n>(
     first_stall.map_or(Ok(guards), Err)
 }
 
-/// Evicts keys for a command, or makes it wait for the spiller. Returns whether the node is still full.
+/// Evicts keys for a command, or makes it wait for the reclaimer or the spiller. Returns whether the node is still full.
 #[cold]
 fn make_room(
     invocation: &Invocation<'_>,
@@ -310,6 +312,9 @@ fn make_room(
         SpillRoom::Pending => return Err(stalled(Stall::Spill)),
         SpillRoom::Exhausted => node.memory.evict_to_fit(call.db, Some(call.args)),
     };
+    if fits && node.memory.holds_writes.load(Relaxed) {
+        return Err(stalled(Stall::Memory));
+    }
     if !fits && node.memory.awaits_recalls() && !call.is_blocked {
         return Err(stalled(Stall::LeaseRecall));
     }

@@ -158,7 +158,11 @@ impl NodeSupervisor<'_> {
 impl Drop for NodeSupervisor<'_> {
     fn drop(&mut self) {
         if self.reported_bytes.get() > 0 {
-            self.node.slots.busy.release_uncommitted(self.reported_bytes.get());
+            self.node
+                .slots
+                .busy
+                .uncommitted_bytes
+                .fetch_sub(self.reported_bytes.get() as u64, Relaxed);
         }
     }
 }

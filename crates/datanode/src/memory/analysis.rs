@@ -238,7 +238,7 @@ fn obstacle(memory: &Memory) -> Option<ForecastGap> {
 /// Returns the room for the node's own sharded keys. They get `own_share` of the memory for sharded keys, and replicas get the rest.
 fn room(memory: &Memory, own_share: f64) -> CacheRoom {
     let ShardedBytes { used, saved, unevictable } = *memory.analysis.sharded_bytes.lock();
-    let taken = memory.slots.keyspace().used_bytes_of(DbKind::Unsharded) + memory.resident.wasted();
+    let taken = memory.slots.keyspace().used_bytes_of(DbKind::Unsharded);
     let bytes = memory.configured_max().saturating_sub(taken) as f64 * own_share;
     let evictable = used.saturating_sub(unevictable) as f64;
     let compression = 1.0 + saved as f64 / evictable.max(1.0);

@@ -1,13 +1,13 @@
 //! The capacity of a node for slots of other nodes. Only unevictable keys count: the others make room when slots arrive.
 //! Spilled values count like those in memory, and the spill file adds to the limit.
 
-use annulet_cluster::message::{Overcommit, SlotSize, UnevictableMemory};
+use annulet_cluster::message::{SlotSize, UnevictableMemory};
 use annulet_net::process;
 use annulet_ring::Slot;
 use annulet_store::{Db, DbKind, EvictableKeys, EvictionRule};
 
+use super::policy::{self, Level};
 use super::{EvictionPolicy, Memory, spill};
-use crate::state::memory_levels::{self as levels, MemoryLevel};
 use crate::state::slots::slot_stats::SlotStats;
 
 /// The NameNode is told the size of a slot that has this many bytes, if it holds an unsharded database or
@@ -40,11 +40,11 @@ impl<'a> ImportCapacity<'a> {
         policy: impl Fn(DbKind) -> EvictionPolicy,
     ) -> Self {
         // Else the system runs out of memory before anything is evicted.
-        let is_effective = max > 0 && max <= system_bytes(levels::SYSTEM_LIMIT);
+        let is_effective = max > 0 && max <= system_bytes(policy::SYSTEM_LIMIT);
         let rule = |kind| policy(kind).rule().filter(|_| is_effective);
         Self {
             memory,
-            limit_bytes: if is_effective { max } else { system_bytes(levels::SYSTEM_DEFAULT) },
+            limit_bytes: if is_effective { max } else { system_bytes(policy::AMPLE) },
             spill_bytes: if is_effective {
                 spill::capacity_bytes(memory)
             } else {
@@ -57,8 +57,7 @@ impl<'a> ImportCapacity<'a> {
 
     /// Returns the capacity for an import that must fit into the free memory. All keys count as unevictable.
     pub(crate) fn without_eviction(self) -> Self {
-        let limit_bytes = self.limit_bytes.saturating_sub(self.memory.resident.wasted());
-        Self { limit_bytes, sharded: None, unsharded: None, ..self }
+        Self { sharded: None, unsharded: None, ..self }
     }
 
     /// Returns which keys of a kind of database may be evicted.
@@ -75,23 +74,21 @@ impl<'a> ImportCapacity<'a> {
     pub(crate) fn is_system_exhausted(memory: &Memory) -> bool {
         // The allocator counts everything, but its figure may be a second old.
         let allocated = process::allocator().map_or(0, |stats| stats.allocated_bytes);
-        allocated.max(memory.used_bytes()) > system_bytes(levels::SYSTEM_EXHAUSTED)
+        allocated.max(memory.used_bytes()) > system_bytes(policy::SYSTEM_EXHAUSTED)
     }
 
     /// Returns the bytes that unevictable keys may take. Must not be called with a locked slot.
     pub(crate) fn limit_bytes(&self) -> u64 {
-        self.limit_bytes_with(Overcommit::default())
+        self.limit_bytes_with(false, 0)
     }
 
-    /// Returns the bytes that unevictable keys may take, with as much of `overcommit` as the system has memory for.
-    /// Must not be called with a locked slot.
-    pub(crate) fn limit_bytes_with(&self, overcommit: Overcommit) -> u64 {
-        // If the spill file is unwritable, all overcommit stays in memory, so the file's size must not increase it.
-        let spill_bytes = if spill::is_unwritable(self.memory) { 0 } else { self.spill_bytes };
-        let memory = self
-            .limit_bytes
-            .saturating_add(overcommit.above(self.limit_bytes.saturating_add(spill_bytes)))
-            .min(system_bytes(levels::SYSTEM_LIMIT));
+    /// Returns the bytes that unevictable keys may take, with as many `extra_bytes` as the system has memory for. An urgent import may
+    /// double the limit, as far as a default node would safely use the machine. Must not be called with a locked slot.
+    pub(crate) fn limit_bytes_with(&self, is_urgent: bool, extra_bytes: u64) -> u64 {
+        let safe_bytes = policy::AMPLE.of(self.memory.machine_bytes()).max(self.limit_bytes);
+        let urgent_bytes = policy::OVERDRAFT.of(safe_bytes).min(self.limit_bytes.saturating_mul(2));
+        let memory = if is_urgent { urgent_bytes } else { self.limit_bytes };
+        let memory = memory.saturating_add(extra_bytes).min(system_bytes(policy::SYSTEM_LIMIT));
         memory.saturating_add(self.disk_limit_bytes())
     }
 
@@ -195,6 +192,6 @@ impl<'a> ImportCapacity<'a> {
 }
 
 /// Returns a level of the memory that the machine or container gives to the process, in bytes.
-fn system_bytes(level: MemoryLevel) -> u64 {
+fn system_bytes(level: Level) -> u64 {
     level.of(process::memory_limit_bytes())
 }

@@ -6,7 +6,7 @@
 //!
 //! - A migration or the copy of a database [waits](until_room_for_import) for the thread.
 //! - A node that loads its data directory [compresses](make_room_blocking) as it goes.
-//! - If the limit falls below the memory in use, the node [keeps a higher limit](Memory::compress_before_evicting) for a while.
+//! - If the limit falls below the memory in use, the node keeps a higher limit until an [urgent](Memory::compress_urgently) pass has ended.
 //!
 //! Only the values of evictable keys are compressed. A new policy is [refused](check_settings) if the others would not fit.
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::CompressionStats;
 use annulet_commands::Flags;
-use annulet_net::{clock, process, task};
+use annulet_net::{clock, task};
 use annulet_ring::Slot;
 use annulet_store::{
     CompressionGoal, CompressionState, Compressor, DbKind, EvictableKeys, UnixMillis,
@@ -26,10 +26,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::capacity::ImportCapacity;
-use super::{Memory, spill};
+use super::{Memory, policy};
 use crate::config::Config;
 use crate::state::lifecycle::Lifecycle;
-use crate::state::memory_levels as levels;
 use crate::state::stats;
 
 /// Compression saves at most this many times `maxmemory`. Snapshots and migrations carry plain values, and must stay affordable.
@@ -50,7 +49,7 @@ const IMPORT_WAIT_ROUNDS_MAX: u64 = 64;
 const IMPORT_WAIT_MS_MAX: u64 = 2_000;
 /// The pause between two passes that look for unevictable keys with compressed values, in milliseconds.
 const DECOMPRESSION_RETRY_MS: u64 = 1000;
-/// Reads may let the keys grow by 1/256 of `maxmemory` between two checks of the background eviction.
+/// Reads may let the keys grow by 1/256 of `maxmemory` between two rounds of the reclaimer.
 const PROMOTION_SHARE: u64 = 256;
 /// Reads leave at least this many bytes free, because the memory in use is not counted exactly.
 const PROMOTION_MARGIN_BYTES_MIN: u64 = 64 * 1024;
@@ -63,8 +62,9 @@ pub(crate) struct Compression {
     due_at_bytes: AtomicU64,
     /// The activity between the beginnings of two passes, in bytes.
     interval_bytes: AtomicU64,
-    /// The limit in bytes that holds instead of a lower `maxmemory`, while the node compresses its way down to that; 0: none.
-    pub(super) interim_max: AtomicU64,
+    /// How often urgent compression was asked for, and the number of the latest such demand that has been met.
+    demands: AtomicU64,
+    met_demand: AtomicU64,
     /// Whether the policy has changed since the latest pass began, so that unevictable keys may have compressed values.
     has_policy_changed: AtomicBool,
     /// Whether the latest pass may have left an unevictable key with a compressed value.
@@ -84,9 +84,9 @@ pub(crate) struct Compression {
 struct CompressionWork {
     compressor: Compressor,
     pass: Option<PassProgress>,
-    /// The [written bytes](written_bytes) at the beginning of the previous pass.
+    /// The [written bytes](Memory::written_bytes) at the beginning of the previous pass.
     previous_written_bytes: u64,
-    /// The [displaced bytes](displaced_bytes) at the end of the previous pass.
+    /// The [displaced bytes](Memory::displaced_bytes) at the end of the previous pass.
     previous_displaced_bytes: u64,
     /// The number of futile passes in a row.
     futile_passes: u32,
@@ -101,13 +101,13 @@ struct CompressionWork {
 struct PassProgress {
     /// The [activity](activity_bytes) at the beginning.
     began_at_bytes: u64,
-    /// The [written bytes](written_bytes) at the beginning.
+    /// The [written bytes](Memory::written_bytes) at the beginning.
     written_bytes: u64,
     saved_bytes: u64,
     /// Whether the pass decompresses the values of unevictable keys.
     decompresses: bool,
-    /// Whether the pass has run under an interim limit from its beginning. Only such a pass shows that nothing more can be saved.
-    is_interim: bool,
+    /// The open demand for urgent compression when the pass began. Only such a pass shows that nothing more can be saved.
+    demand: Option<u64>,
     has_skipped: bool,
 }
 
@@ -118,7 +118,8 @@ impl Compression {
             work: Mutex::default(),
             due_at_bytes: AtomicU64::new(0),
             interval_bytes: AtomicU64::new(0),
-            interim_max: AtomicU64::new(0),
+            demands: AtomicU64::new(0),
+            met_demand: AtomicU64::new(0),
             has_policy_changed: AtomicBool::new(false),
             has_unevictable_values: AtomicBool::new(false),
             freed_bytes: AtomicU64::new(0),
@@ -127,6 +128,15 @@ impl Compression {
             cpu_micros: AtomicU64::new(0),
             wake: Notify::new(),
         }
+    }
+
+    /// Returns whether the node is compressing its way down to a lower `maxmemory`.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.open_demand().is_some()
+    }
+
+    fn open_demand(&self) -> Option<u64> {
+        Some(self.demands.load(SeqCst)).filter(|it| *it > self.met_demand.load(SeqCst))
     }
 
     /// Returns whether keys that a new policy has made unevictable may still have compressed values.
@@ -158,7 +168,7 @@ impl Compression {
 impl Memory {
     /// Tells the store which keys may be evicted. To be called after a change of the limit or of a policy.
     pub(super) fn update_evictable_keys(&self) {
-        let Compression { state, interim_max, has_policy_changed, .. } = &self.compression;
+        let Compression { state, has_policy_changed, .. } = &self.compression;
         let capacity = ImportCapacity::under(self, self.configured_max(), |kind| self.policy(kind));
         for kind in DbKind::ALL {
             // The test mode covers the databases without eviction too.
@@ -169,33 +179,34 @@ impl Memory {
             let is_narrower = keys < state.evictable(kind);
             state.set_evictable(kind, keys);
             if is_narrower {
-                interim_max.store(0, Relaxed);
                 // After the store's state, so that the pass which takes this flag sees the new policy.
                 has_policy_changed.store(true, SeqCst);
             }
         }
     }
 
-    /// Raises the limit to the memory in use if that exceeds `maxmemory` and can be compressed. The limit then falls with each saved
-    /// byte.
-    pub(super) fn compress_before_evicting(&self) {
-        let max = self.configured_max();
-        let used_bytes = self.slots.keyspace().used_bytes();
-        // The eager test mode runs no passes, so nothing would lower the limit again.
-        let compresses = used_bytes > max
-            && !self.settings.initial.compress_eagerly
+    /// Asks for a whole pass at once, if that can save memory. The limit falls only with the saved bytes until that pass has ended.
+    pub(super) fn compress_urgently(&self) {
+        // The eager test mode runs no passes, so nothing would meet the demand.
+        if !self.settings.initial.compress_eagerly
             && may_compress(self)
-            && self.slots.keyspace().has_compressible_values();
-        let interim_max = if compresses { interim_max_for(used_bytes) } else { 0 };
-        self.compression.interim_max.store(interim_max, Relaxed);
-        if compresses {
+            && self.slots.keyspace().has_compressible_values()
+        {
+            self.compression.demands.fetch_add(1, SeqCst);
             self.compression.wake.notify_one();
         }
     }
 
-    /// Wakes the thread that compresses if it has work, and lets reads use the room below `target`, at which keys would be evicted.
-    /// To be called regularly.
-    pub(super) fn check_compression(&self, target: u64) {
+    /// Wakes the thread that compresses, if a pass is due.
+    pub(crate) fn wake_compression(&self) {
+        if is_due(self) {
+            self.compression.wake.notify_one();
+        }
+    }
+
+    /// Wakes the thread that compresses if it has to clean up, and lets reads use the room below `target`, at which keys would be
+    /// spilled or evicted. To be called regularly.
+    pub(crate) fn check_compression(&self, target: u64) {
         let Compression { state, .. } = &self.compression;
         let has_cleanup = match state.values() {
             0 => state.dictionaries() > 0,
@@ -204,81 +215,39 @@ impl Memory {
                     || self.compression.has_unevictable_values()
             }
         };
-        if has_cleanup
-            || is_due(self)
-            || self.max_is_interim()
-            || self.settings.initial.compress_eagerly
-        {
+        if has_cleanup || self.compression.is_urgent() || self.settings.initial.compress_eagerly {
             self.compression.wake.notify_one();
         }
         let max = self.configured_max();
         let counted_bytes = self.counted_bytes();
-        let is_ample = counted_bytes < levels::AMPLE_FOR_PLAIN_VALUES.of(max);
+        let is_ample = counted_bytes < policy::AMPLE.of(max);
         // Deletions lower the activity, and must not put off the next pass.
         let latest_bytes = activity_bytes(self) + stats::get(&self.compression.interval_bytes);
         self.compression.due_at_bytes.fetch_min(if is_ample { 0 } else { latest_bytes }, Relaxed);
-        let has_replicas = !self.durability.replica.bytes_by_owner.lock().is_empty();
-        let level = match (spill::is_active(self), has_replicas) {
-            (true, _) => levels::SPILL.of(max),
-            (false, true) => levels::SHARED_EVICTION.of(max),
-            (false, false) => max,
-        };
         let step_bytes = max / PROMOTION_SHARE;
-        let room_bytes = level
-            .min(target)
-            .saturating_sub(counted_bytes + step_bytes.max(PROMOTION_MARGIN_BYTES_MIN));
+        let room_bytes =
+            target.saturating_sub(counted_bytes + step_bytes.max(PROMOTION_MARGIN_BYTES_MIN));
         state.set_promotion_credit(room_bytes.min(step_bytes), is_ample);
     }
-
-    /// Ends the interim limit. Keys that still exceed `maxmemory` are then evicted, gradually if the cache has replicas.
-    fn end_interim_limit(&self) {
-        // CONFIG SET changes both limits under this lock, and eviction reads them under it. No holder waits for the compression.
-        let _settings = self.settings.current.lock();
-        self.lower_limit_gradually();
-        self.compression.interim_max.store(0, Relaxed);
-    }
-
-    /// Returns whether the node is [compressing its way down](Self::compress_before_evicting) to `maxmemory`.
-    pub(super) fn max_is_interim(&self) -> bool {
-        self.compression.interim_max.load(Relaxed) > 0
-    }
-}
-
-/// Returns the lowest limit under which a node with `used_bytes` neither evicts nor spills, as far as the machine allows.
-fn interim_max_for(used_bytes: u64) -> u64 {
-    // Spilling and the earliest eviction begin at 15/16 of the limit, and 15/14 of the keys is a little more than that needs.
-    (used_bytes + used_bytes / 14).min(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
 }
 
 /// Returns a number that grows with the plain bytes that are written to the node, or read from compressed values.
 fn activity_bytes(memory: &Memory) -> u64 {
-    written_bytes(memory) + memory.compression.state.decompressed_bytes() / READ_BYTES_PER_WRITTEN
-}
-
-/// Returns a number that grows with the plain bytes that are written to the node.
-fn written_bytes(memory: &Memory) -> u64 {
-    memory.slots.keyspace().used_bytes()
-        + stats::get(&memory.compression.freed_bytes)
-        + displaced_bytes(memory)
-}
-
-/// Returns the bytes that have been evicted or spilled since the start.
-fn displaced_bytes(memory: &Memory) -> u64 {
-    stats::get(&memory.evicted_bytes) + spill::written_bytes(memory)
+    memory.written_bytes() + memory.compression.state.decompressed_bytes() / READ_BYTES_PER_WRITTEN
 }
 
 /// Returns whether memory is short, and further values may be compressed.
 fn may_compress(memory: &Memory) -> bool {
     let max = memory.configured_max();
     max > 0
-        && memory.counted_bytes() > levels::COMPRESSION.of(max)
+        && memory.counted_bytes() > policy::RECLAIM.of(max)
         && memory.compression.state.saved_bytes() < saved_bytes_max(memory)
 }
 
 /// Returns whether the thread should be compressing now.
 pub(crate) fn is_due(memory: &Memory) -> bool {
     may_compress(memory)
-        && (memory.max_is_interim()
+        && (memory.compression.is_urgent()
             || activity_bytes(memory) >= memory.compression.due_at_bytes.load(Relaxed))
 }
 
@@ -288,7 +257,7 @@ pub(crate) fn saved_bytes_max(memory: &Memory) -> u64 {
     let state = &memory.compression.state;
     let max = memory.configured_max();
     let evicts = DbKind::ALL.iter().any(|kind| state.evictable(*kind) != EvictableKeys::None);
-    if max == 0 || super::is_always_full(max) || !state.is_enabled() || !evicts {
+    if max == 0 || policy::is_always_full(max) || !state.is_enabled() || !evicts {
         return 0;
     }
     let usage = memory.durability.persistence.as_ref().map(|it| it.snapshots.lock().usage);
@@ -314,8 +283,8 @@ impl CompressionWork {
     fn step(&mut self, memory: &Memory, pause: impl Fn()) -> bool {
         let compression = &memory.compression;
         let keyspace = memory.slots.keyspace();
-        // This is read first, so that an interim limit which is set meanwhile is not ended below.
-        let is_interim = memory.max_is_interim();
+        // This is read first, so that a demand which is made meanwhile does not count as met below.
+        let demand = compression.open_demand();
         let compresses = is_due(memory);
         if compression.state.values() == 0 {
             compression.has_unevictable_values.store(false, Relaxed);
@@ -349,14 +318,12 @@ impl CompressionWork {
                 "keys that cannot be evicted stay compressed, because their plain values do not fit into maxmemory; raise maxmemory or delete keys before you restart or drain this node"
             );
         }
-        if is_interim && !compresses {
-            memory.end_interim_limit();
+        if let Some(demand) = demand.filter(|_| !compresses) {
+            compression.met_demand.store(demand, SeqCst);
         }
-        let is_interim = is_interim && compresses;
         // A pass begins anew when its purpose changes, because it must visit all slots for the new purpose.
-        let is_outdated = |pass: &mut PassProgress| {
-            (pass.decompresses, pass.is_interim) != (decompresses, is_interim)
-        };
+        let is_outdated =
+            |pass: &mut PassProgress| (pass.decompresses, pass.demand) != (decompresses, demand);
         self.pass.take_if(is_outdated);
         if !compresses && room_bytes == 0 {
             return false;
@@ -366,10 +333,10 @@ impl CompressionWork {
             compression.due_at_bytes.store(0, Relaxed);
             PassProgress {
                 began_at_bytes: activity_bytes(memory),
-                written_bytes: written_bytes(memory),
+                written_bytes: memory.written_bytes(),
                 saved_bytes: 0,
                 decompresses,
-                is_interim,
+                demand,
                 has_skipped: false,
             }
         });
@@ -384,10 +351,6 @@ impl CompressionWork {
         self.has_compressed |= round.saved_bytes > 0;
         pass.saved_bytes += round.saved_bytes;
         pass.has_skipped |= round.has_skipped;
-        let lowered =
-            |interim: u64| (interim > 0).then(|| interim.saturating_sub(round.saved_bytes));
-        // Fails if there is no interim limit.
-        let _ = compression.interim_max.fetch_update(Relaxed, Relaxed, lowered);
         if round.has_ended {
             self.end_pass(memory);
         }
@@ -412,12 +375,11 @@ impl CompressionWork {
         let is_futile = is_for_writes && pass.saved_bytes < new_bytes / FUTILE_SHARE;
         self.futile_passes = if is_futile { self.futile_passes.saturating_add(1) } else { 0 };
         let doublings = self.futile_passes.saturating_sub(1).min(DOUBLINGS_MAX);
-        let displaced_bytes = displaced_bytes(memory);
+        let displaced_bytes = memory.displaced_bytes();
         let is_evicting = std::mem::replace(&mut self.previous_displaced_bytes, displaced_bytes)
             != displaced_bytes;
         let early_bytes = used_bytes / EARLY_PASS_SHARE;
-        let room_bytes =
-            levels::EVICTION_TARGET_MIN.of(memory.max()).saturating_sub(used_bytes + early_bytes);
+        let room_bytes = policy::SPILL.of(memory.max()).saturating_sub(used_bytes + early_bytes);
         let interval_max = if is_evicting { u64::MAX } else { room_bytes.max(early_bytes) };
         let interval_bytes = (used_bytes / PASS_INTERVAL_SHARE).min(interval_max) << doublings;
         compression.interval_bytes.store(interval_bytes, Relaxed);
@@ -428,8 +390,8 @@ impl CompressionWork {
             pass.began_at_bytes + interval_bytes
         };
         compression.due_at_bytes.store(due_at_bytes, Relaxed);
-        if pass.is_interim && due_at_bytes > 0 {
-            memory.end_interim_limit();
+        if let Some(demand) = pass.demand.filter(|_| due_at_bytes > 0) {
+            compression.met_demand.store(demand, SeqCst);
         }
     }
 }

@@ -5,10 +5,8 @@ use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db, DbKind};
 use serde::{Deserialize, Serialize};
 
-use super::Memory;
-use super::spill;
+use super::{Memory, policy, spill};
 use crate::config::eviction_policy::EvictionPolicy;
-use crate::state::memory_levels as levels;
 use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
 use crate::state::stats;
 
@@ -72,5 +70,5 @@ pub(crate) fn is_full(memory: &Memory, databases: &[DatabaseLoad]) -> bool {
     };
     let kept = kept(DbKind::Unsharded, unsharded) + kept(DbKind::Sharded, sharded);
     let max = memory.max();
-    max > 0 && kept >= levels::REPORTED_AS_FULL.of(max) && !spill::is_active(memory)
+    max > 0 && kept >= policy::RECLAIM.of(max) && !spill::is_active(memory)
 }

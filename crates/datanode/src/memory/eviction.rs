@@ -1,78 +1,24 @@
-//! Evicts keys for a write, for the background thread, or for the nodes that hold replicas.
+//! Evicts keys for a write, for the reclaimer, or for the nodes that hold replicas.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
 use annulet_net::clock;
-use annulet_resp::Args;
 use annulet_ring::Slot;
-use annulet_store::{Db, DbKind, EvictionGoal, EvictionResult, EvictionRule, Evictor, UnixMillis};
+use annulet_store::{DbKind, EvictionGoal, EvictionResult, EvictionRule, Evictor, UnixMillis};
 
-use super::usage::MemoryUsage;
-use super::{EvictionPolicy, INTERVAL, Memory, is_always_full, spill};
+use super::policy::{self, MemoryUsage};
+use super::{EvictionPolicy, INTERVAL, Memory};
 use crate::pubsub::pending_messages::PendingMessagesGuard;
-use crate::state::memory_levels as levels;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::util::lazy_free::free_here;
 
-/// A write that has evicted for this long runs even if no memory is free, in milliseconds.
-const EVICTING_WRITE_MS: u64 = 250;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 
 impl Memory {
-    /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
-    /// locked slot.
-    #[cold]
-    pub(crate) fn evict_to_fit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        let kind = db.kind();
-        self.note_shortage();
-        self.has_run_short.store(true, Relaxed);
-        let mut has_retried = false;
-        let started_ms = clock::boot_millis();
-        loop {
-            // One measurement for all decisions: writes of other threads in between must not cause a refusal.
-            let usage = MemoryUsage::for_eviction(self);
-            if usage.max == 0 {
-                // The limit was removed after the command had checked it.
-                return true;
-            }
-            if is_always_full(usage.max) {
-                return false;
-            }
-            let max = self.limit_for(db, request, usage);
-            // Evictions may have made room on the disk. Then the next write waits for the spiller.
-            if usage.excess_bytes(kind, max) == 0
-                || spill::is_active(self)
-                || clock::boot_millis() >= started_ms + EVICTING_WRITE_MS
-            {
-                return true;
-            }
-            if !self.evict(usage, max) {
-                let evicts_later = DbKind::ALL.into_iter().any(|kind| {
-                    usage.evicts(kind)
-                        && usage.excess_bytes(kind, max) > 0
-                        && self.evictions[kind as usize].has_skipped.load(Relaxed)
-                });
-                let max = if evicts_later { levels::OVERDRAFT.of(max) } else { max };
-                // Memory that is resident but unused does not count: no client could free it.
-                let fits = |usage| MemoryUsage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
-                if fits(usage) || fits(MemoryUsage::of(self)) {
-                    return true;
-                }
-                if !evicts_later || std::mem::replace(&mut has_retried, true) {
-                    // A command whose own database is busy does not run now: it waits, and is checked again.
-                    return evicts_later
-                        && db.slot().is_some_and(|slot| self.slots.busy.await_slot(slot));
-                }
-                // The slots that were skipped may be free by now.
-                self.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));
-            }
-        }
-    }
-
     /// Returns whether more keys can be evicted as soon as their read leases have been recalled.
     pub(crate) fn awaits_recalls(&self) -> bool {
         self.evictions.iter().any(|it| clock::boot_millis() < it.leased_until_ms.load(Relaxed))
@@ -80,10 +26,9 @@ impl Memory {
 
     /// Evicts some entries towards a limit of `target` bytes, from the larger kind of database if possible. False: no key has to be
     /// evicted, or none can be.
-    pub(super) fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
+    pub(crate) fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
         let evict = |kind, target| {
-            let measure = || MemoryUsage::for_eviction(self).excess_bytes(kind, target);
-            self.evict_from(kind, usage.policy(kind), usage.excess_bytes(kind, target), measure)
+            self.evict_from(kind, usage.policy(kind), usage.excess_bytes(kind, target))
         };
         if usage.unsharded <= usage.sharded {
             return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
@@ -95,35 +40,15 @@ impl Memory {
         let is_busy = usage.evicts(DbKind::Unsharded)
             && self.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
         let max = usage.max;
-        evict(DbKind::Sharded, if is_busy { levels::OVERDRAFT.of(max) } else { target })
+        evict(DbKind::Sharded, if is_busy { policy::OVERDRAFT.of(max) } else { target })
     }
 
-    /// Removes some expired keys, or else runs one round of eviction in a kind of database that should lose `bytes`. False: none of its keys has
-    /// to be evicted, or none can be. `measure` returns the present value of `bytes`.
-    pub(super) fn evict_from(
-        &self,
-        kind: DbKind,
-        policy: EvictionPolicy,
-        bytes: u64,
-        measure: impl Fn() -> u64,
-    ) -> bool {
-        if bytes == 0 {
-            return false;
-        }
-        if self.reclaim_expired().is_some() {
-            return true;
-        }
-        // Another thread may have removed expired keys since `bytes` was measured.
-        let bytes = bytes.min(measure());
-        if bytes == 0 {
-            return true;
-        }
+    /// Runs one round of eviction in a kind of database that should lose `bytes`. False: none of its keys has to be evicted, or none
+    /// can be.
+    pub(super) fn evict_from(&self, kind: DbKind, policy: EvictionPolicy, bytes: u64) -> bool {
         let eviction = &self.evictions[kind as usize];
-        let Some(rule) = policy.rule() else { return false };
-        self.has_run_short.store(true, Relaxed);
-        let volatile_only = rule.volatile_only && !mutant::is(Mutant::M39);
-        let rule =
-            EvictionRule { volatile_only, skips_spilled: spill::is_unwritable(self), ..rule };
+        let Some(mut rule) = self.eviction_rule(policy).filter(|_| bytes > 0) else { return false };
+        rule.volatile_only &= !mutant::is(Mutant::M39);
         // Waits for short commands only, which never take the evictor's lock while they hold a slot.
         let lock = |slot| self.slots.lock(slot).filter(|guard| guard.companion().may_write());
         let mut evictor = eviction.evictor.lock();
@@ -190,6 +115,8 @@ impl Memory {
 
 #[cfg(test)]
 mod tests {
+    use annulet_store::Db;
+
     use super::*;
     use crate::config::Config;
     use crate::tests::member::{Member, decision};
@@ -209,15 +136,15 @@ mod tests {
         (member, peer)
     }
 
-    /// The background thread may have read the policy just before CONFIG SET.
+    /// The reclaimer may have read the policy just before CONFIG SET.
     #[tokio::test]
     async fn a_failed_round_under_the_former_policy_does_not_delay_the_new_policy() {
         let (member, _peer) = overfull_member();
         let memory = &member.node.memory;
         let former = EvictionPolicy::parse("volatile-lru").unwrap();
-        assert!(!memory.evict_from(DbKind::Sharded, former, 1, || 1));
+        assert!(!memory.evict_from(DbKind::Sharded, former, 1));
         memory.evictions[DbKind::Sharded as usize].backoff_until_ms.store(u64::MAX, Relaxed);
-        assert!(memory.evict(MemoryUsage::for_eviction(memory), memory.max()));
+        assert!(memory.evict(memory.usage(), memory.max()));
     }
 
     /// A write on another thread decides by this state whether it gets `-OOM`, and may read the state at any later time.
@@ -227,7 +154,7 @@ mod tests {
         let memory = &member.node.memory;
         let eviction = &memory.evictions[DbKind::Sharded as usize];
         eviction.has_skipped.store(true, Relaxed);
-        assert!(memory.evict(MemoryUsage::for_eviction(memory), memory.max()));
+        assert!(memory.evict(memory.usage(), memory.max()));
         assert_eq!(eviction.backoff_until_ms.load(Relaxed), 0);
         assert!(eviction.has_skipped.load(Relaxed));
     }

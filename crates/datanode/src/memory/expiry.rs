@@ -14,7 +14,6 @@ use annulet_store::{Entries, ExpiryProgress, UnixMillis};
 
 use super::Memory;
 use crate::state::lock_time::measured;
-use crate::state::memory_levels as levels;
 
 /// Buckets of a slot's table that are examined under one lock.
 const BUCKETS_PER_LOCK_MAX: usize = 256;
@@ -47,7 +46,7 @@ impl Default for ExpiredSearch {
 
 /// Delays evictions at the beginning of a shortage, while this node and the owners of its replicas remove their expired keys.
 #[derive(Debug, Default)]
-pub(super) struct ExpiryGrace {
+pub(crate) struct ExpiryGrace {
     /// Since when the owners have been asked for memory without a break, in boot milliseconds.
     asked_ms: Option<u64>,
     /// Until when the node evicts without a delay, because that did not suffice.
@@ -55,14 +54,13 @@ pub(super) struct ExpiryGrace {
 }
 
 impl ExpiryGrace {
-    /// Decides whether evictions wait. `target` is the number of bytes above which the background thread would evict.
-    pub(super) fn update(&mut self, memory: &Memory, target: u64) {
+    /// Decides, and returns, whether evictions wait. `target` is the number of bytes above which the node asks for memory.
+    pub(crate) fn update(&mut self, memory: &Memory, target: u64) -> bool {
         let now_ms = clock::boot_millis();
-        let bytes = memory.counted_bytes();
-        let is_asking = bytes > levels::SHARED_EVICTION.of(memory.max());
+        let is_asking = target > 0 && memory.counted_bytes() > target;
         self.asked_ms = is_asking.then(|| self.asked_ms.unwrap_or(now_ms));
         let is_over = self.asked_ms.is_some_and(|it| now_ms >= it + GRACE_MS);
-        if is_over || now_ms < self.evicts_until_ms && (is_asking || bytes > target) {
+        if is_over || now_ms < self.evicts_until_ms && is_asking {
             self.evicts_until_ms = now_ms + SHORTAGE_MS;
         }
         let has_deadlines =
@@ -71,6 +69,7 @@ impl ExpiryGrace {
             && memory.durability.replication.is_enabled()
             && has_deadlines();
         memory.awaits_expiry.store(waits, Relaxed);
+        waits
     }
 }
 
@@ -82,7 +81,7 @@ impl Memory {
 
     /// Runs one round of the search for expired keys, and returns the bytes that it has freed. Returns `None` if no slot has an expired
     /// key, or the search rests. Must not be called with a locked slot.
-    pub(super) fn reclaim_expired(&self) -> Option<u64> {
+    pub(crate) fn reclaim_expired(&self) -> Option<u64> {
         // Held throughout, so that a thread does not evict while another one is about to find expired keys.
         let mut search = self.expired_search.lock();
         if clock::boot_millis() < search.rests_until_ms {

@@ -11,8 +11,7 @@ use annulet_ring::{DATABASES, Slot};
 use annulet_store::{Db, EvictableKeys};
 
 use super::capacity::ImportCapacity;
-use super::{Memory, spill};
-use crate::state::memory_levels as levels;
+use super::{Memory, policy, spill};
 
 impl Memory {
     /// Puts the modes of a configuration into effect. Each slot follows them from its next lock on.
@@ -29,9 +28,9 @@ impl Memory {
         if allowed == 0 || max == 0 {
             return max;
         }
-        // A node begins to evict or to spill at 15/16 of its limit. The copy must not bring it closer to that level.
+        // A node begins to spill at 15/16 of its limit. The copy must not bring it closer to that level.
         let copy_bytes = self.slots.keyspace().copy_bytes().min(allowed);
-        let system_limit = levels::SYSTEM_LIMIT.of(process::memory_limit_bytes());
+        let system_limit = policy::SYSTEM_LIMIT.of(process::memory_limit_bytes());
         max.saturating_add(copy_bytes + copy_bytes / 15).min(system_limit.max(max))
     }
 
@@ -77,13 +76,13 @@ impl Memory {
         let capacity = ImportCapacity::of(self);
         let used_bytes = self.content_bytes();
         // The unsharded databases cannot use the reserve of the sharded ones.
-        let reserve = if old.is_unsharded() { 0 } else { levels::RESERVE.of(self.max()) };
+        let reserve = if old.is_unsharded() { 0 } else { policy::RESERVE.of(self.max()) };
         let limit_bytes = capacity.limit_bytes().saturating_sub(reserve);
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
-        let process_room = signed(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
+        let process_room = signed(policy::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
             - signed(process::resident_bytes());
         let machine_room = process::available_memory_bytes().map_or(u64::MAX, |bytes| {
-            levels::SYSTEM_LIMIT.of(bytes) / self.nodes_on_this_machine()
+            policy::SYSTEM_LIMIT.of(bytes) / self.nodes_on_this_machine()
         });
         let mut room = process_room.min(signed(machine_room));
         if spill::is_active(self) {
@@ -113,7 +112,7 @@ impl Memory {
     pub(crate) fn has_copy_exhausted_system(&self) -> bool {
         self.slots.keyspace().copy_bytes() > 0
             && process::anonymous_bytes()
-                > levels::SYSTEM_EXHAUSTED.of(process::memory_limit_bytes())
+                > policy::SYSTEM_EXHAUSTED.of(process::memory_limit_bytes())
     }
 
     /// Raises the limit for at least this many `bytes` of hidden keys, as far as the machine had room when the copy began.
@@ -129,17 +128,6 @@ impl Memory {
         self.update_budget(|inputs| {
             inputs.maxmemory = self.with_copy_allowance(self.configured_max())
         });
-    }
-
-    /// Returns whether the deletion of hidden keys may have fragmented enough memory to count towards `maxmemory`. The hidden keys that are
-    /// left take `kept_bytes`.
-    pub(crate) fn has_copy_left_holes(&self, kept_bytes: u64) -> bool {
-        let max = self.configured_max();
-        let measures_waste = !self.settings.initial.shares_process && process::resident_bytes() > 0;
-        max > 0
-            && self.slots.keyspace().copy_bytes() > kept_bytes + levels::DEFRAG_GAIN_MIN.of(max)
-            && self.counted_bytes() >= levels::WASTE_MEASURED.of(max)
-            && measures_waste
     }
 
     /// Returns the name of the eviction policy for the other mode of `old`, if it evicts keys that the present policy keeps.

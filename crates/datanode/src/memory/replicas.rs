@@ -4,60 +4,19 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_net::{clock, process, random, task};
+use annulet_net::{clock, random, task};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{DbKind, EvictionRule, Evictor};
 
 use super::Memory;
 use super::capacity::ImportCapacity;
-use super::usage::MemoryUsage;
-use super::{EvictionPolicy, TIME_SLICE_MS, USABLE_BYTES_MIN, is_always_full, spill};
+use super::policy;
+use super::{EvictionPolicy, TIME_SLICE_MS, spill};
 use crate::durability::replication::memory_pressure::MemoryPressure;
-use crate::state::memory_levels as levels;
-
-/// A falling limit loses 1/256 in each step of the background eviction, and so it halves in about two seconds.
-const FALLING_STEP_SHARE: u64 = 256;
-/// While the keys exceed a falling limit, it falls eight times more slowly. It must not stop, because the keys may be unevictable.
-const SLOW_FALLING_STEP_SHARE: u64 = 8 * FALLING_STEP_SHARE;
-
-impl Memory {
-    /// Sets the limit to the memory in use if a cache with replicas exceeds `maxmemory` by more than 1/16. The limit then falls in steps.
-    ///
-    /// Otherwise the node would evict its whole excess from its own keys, while the owners of its replicas evict for the same excess.
-    /// Halving `maxmemory` would then empty the cache.
-    pub(super) fn lower_limit_gradually(&self) {
-        let max = self.with_copy_allowance(self.configured_max());
-        let keyspace = self.slots.keyspace();
-        let never_evicted =
-            DbKind::ALL.into_iter().filter(|kind| self.policy(*kind).rule().is_none());
-        let falls = max > 0
-            && !is_always_full(max)
-            && self.durability.replication.is_enabled()
-            && keyspace.used_bytes() > levels::EVICTION_FOR_REPLICAS.of(max)
-            && never_evicted.map(|kind| keyspace.used_bytes_of(kind)).sum::<u64>() < max;
-        let limit =
-            keyspace.used_bytes().min(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()));
-        self.falling_max.store(if falls { limit } else { 0 }, Relaxed);
-    }
-
-    /// Lowers a falling limit by one step. Returns false if the limit is not falling.
-    pub(super) fn step_falling_limit(&self) -> bool {
-        let lowered = |limit: u64| {
-            if limit == 0 {
-                return None;
-            }
-            let fits = self.slots.keyspace().used_bytes() <= limit;
-            let next =
-                limit - limit / if fits { FALLING_STEP_SHARE } else { SLOW_FALLING_STEP_SHARE };
-            Some(if next > self.configured_max().max(USABLE_BYTES_MIN) { next } else { 0 })
-        };
-        self.falling_max.fetch_update(Relaxed, Relaxed, lowered).is_ok()
-    }
-}
 
 /// Returns whether the node has no room for a new replica.
 pub(crate) fn is_too_full_for_replica(memory: &Memory) -> bool {
-    memory.is_above(levels::REPLICAS_FULL) && !spill::is_active(memory)
+    memory.is_above(policy::OVERFULL) && !spill::is_active(memory)
 }
 
 /// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the
@@ -65,7 +24,7 @@ pub(crate) fn is_too_full_for_replica(memory: &Memory) -> bool {
 ///
 /// Being above the limit is no reason to drop a replica: owners stop writing when they hear of it, so only what is on its way is added.
 pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
-    if !memory.is_above(levels::EVICTION_FOR_REPLICAS) {
+    if !memory.is_above(policy::OVERDRAFT) {
         return true;
     }
     for db in DbKind::ALL.map(DbKind::first) {
@@ -78,16 +37,19 @@ pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
 
 /// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.
 pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
-    let max = memory.max();
-    let has_room = max == 0
-        || memory.counted_bytes() <= levels::SHARED_EVICTION.of(max)
-        || spill::is_active(memory);
+    let are_keys_wanted = memory.are_keys_wanted.load(Relaxed);
+    let usage = memory.unsettled_usage();
+    let has_room = usage.bytes() <= usage.eviction_target(are_keys_wanted)
+        || spill::is_active(memory)
+        || memory.awaits_kept_copies();
     // Read after `is_active`: a failed flush sets this flag before it ends spilling. A report that races with a flush may still lack it.
     let is_spill_unwritable = spill::is_unwritable(memory);
+    let holds_writes = memory.holds_writes.load(Relaxed);
+    let usage = (!has_room && usage.max > 0).then(|| memory.usage());
     // The limit may have been removed since it was read.
-    let usage = (!has_room).then(|| MemoryUsage::for_eviction(memory)).filter(|it| it.max > 0);
-    let Some(usage) = usage else {
-        return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
+    let Some(usage) = usage.filter(|it| it.max > 0) else {
+        let is_full = holds_writes;
+        return [MemoryPressure { is_full, is_spill_unwritable, ..MemoryPressure::default() }; 2];
     };
     let max = usage.max;
     let replicas = memory.durability.replica.bytes_by_owner.lock();
@@ -95,14 +57,12 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
     let all_bytes = replicas.values().sum::<u64>() + own_bytes;
     let held_bytes = owner.map_or(own_bytes, |owner| replicas.get(owner).copied().unwrap_or(0));
     DbKind::ALL.map(|kind| {
-        let is_full = MemoryUsage { wasted: 0, ..usage }
-            .excess_bytes(kind, levels::REPLICAS_FULL.of(max))
-            > 0;
-        let excess_bytes = usage.excess_bytes(kind, levels::SHARED_EVICTION.of(max));
+        let is_full = usage.excess_bytes(kind, policy::OVERFULL.of(max)) > 0;
+        let excess_bytes = usage.excess_bytes(kind, usage.eviction_target(are_keys_wanted));
         if excess_bytes > 0 && !is_full && memory.awaits_expiry.load(Relaxed) {
             // Any owner may have the expired keys, so each is asked for enough to end the shortage.
             return MemoryPressure {
-                excess_bytes: excess_bytes + levels::SHARED_EVICTION.margin(max),
+                excess_bytes: excess_bytes + policy::EVICTION.margin(max),
                 policy: EvictionPolicy::NoEviction,
                 is_full,
                 is_spill_unwritable,
@@ -114,7 +74,7 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
         MemoryPressure {
             excess_bytes: if is_full { share.max(excess_bytes / 4) } else { share },
             policy: usage.policy(kind),
-            is_full,
+            is_full: is_full || holds_writes,
             is_spill_unwritable,
         }
     })
@@ -137,23 +97,25 @@ fn rule_for_replica(own: EvictionPolicy, report: MemoryPressure) -> Option<Evict
 
 /// Evicts keys for the replicas of this node's slots, and this node's share of its own excess.
 #[derive(Default)]
-pub(super) struct SharedEviction {
+pub(crate) struct SharedEviction {
     /// By the id of a stream, and by [`DbKind`].
     evictors: BTreeMap<(u64, usize), Evictor>,
 }
 
 impl SharedEviction {
     /// Acts on the latest reports, for a few milliseconds at most. Returns whether there were any.
-    pub(super) fn run(&mut self, memory: &Memory) -> bool {
+    pub(crate) fn run(&mut self, memory: &Memory) -> bool {
         let streams = memory.durability.replication.streams();
         self.evictors.retain(|(id, _), _| streams.iter().any(|stream| stream.offsets.id == *id));
         let mut is_active = false;
         for kind in DbKind::ALL {
             if !memory.durability.replica.bytes_by_owner.lock().is_empty() {
                 let measure = || pressure_on(memory, None)[kind as usize];
-                let MemoryPressure { policy, excess_bytes, .. } = measure();
-                is_active |=
-                    memory.evict_from(kind, policy, excess_bytes, || measure().excess_bytes);
+                is_active |= measure().excess_bytes > 0
+                    && (memory.reclaim_expired().is_some() || {
+                        let MemoryPressure { policy, excess_bytes, .. } = measure();
+                        memory.evict_from(kind, policy, excess_bytes)
+                    });
             }
             for stream in streams.iter() {
                 let report = stream.memory.take_report(kind);

@@ -8,14 +8,13 @@
 //!
 //! | above this part of the limit | |
 //! |---|---|
-//! | 60/64, the low watermark | values are spilled |
-//! | 61/64, the high watermark | migrations wait, and reads leave their values on disk |
-//! | 63/64 | large writes, loads and the records of replicas wait |
-//! | 64/64 | all writes that need memory wait |
-//! | 68/64 | a spilled batch no longer admits waiting work |
-//! | 68/64 and the values being loaded | [readmitted](Readmission) writes wait |
+//! | 30/32, the low watermark | values are spilled |
+//! | 31/32, the high watermark | large writes, migrations, loads and the records of replicas wait, and reads leave their values on disk |
+//! | 32/32 | all writes that need memory wait |
+//! | 33/32 | a spilled batch no longer admits waiting work |
+//! | 33/32 and the values being loaded | [readmitted](Readmission) writes wait |
 //!
-//! To prevent starvation, each batch that ends below 68/64 admits the loads, replicas and migrations that wait, and grants writes a
+//! To prevent starvation, each batch that ends below 33/32 admits the loads, replicas and migrations that wait, and grants writes a
 //! [credit](WriteCredit).
 
 mod measured_store;
@@ -44,10 +43,8 @@ use tokio::sync::{Notify, Semaphore};
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
 use self::search_window::{SearchWindow, UnspillableMemory};
 use self::write_credit::WriteCredit;
-use super::Memory;
-use super::{INTERVAL, request_bytes};
+use super::{INTERVAL, Memory, policy, request_bytes};
 use crate::state::buffer_budget::BufferClass;
-use crate::state::memory_levels as levels;
 use crate::state::stats;
 
 /// A request with this many bytes is a large write.
@@ -122,7 +119,7 @@ impl CandidateSearch {
             skips_spilled: false,
             first: EvictionOrder::Coldest,
         };
-        let batch_bytes = BATCH_BYTES.min(levels::SPILL.margin(max) / 2).max(1);
+        let batch_bytes = BATCH_BYTES.min(policy::SPILL.margin(max) / 2).max(1);
         let mut bytes = 0;
         let mut unspillable = None;
         let busy_slots = RefCell::new(Vec::new());
@@ -210,7 +207,7 @@ impl Spill {
     fn excess_bytes(memory: &Memory) -> u64 {
         match memory.max() {
             0 => 0,
-            max => memory.counted_bytes().saturating_sub(levels::SPILL.of(max)),
+            max => memory.counted_bytes().saturating_sub(policy::SPILL.of(max)),
         }
     }
 
@@ -224,7 +221,7 @@ impl Spill {
             // If only eviction has freed some memory, a search would again find nothing.
             let max = memory.max();
             if started_ms >= search.backoff_until_ms
-                || !exceeds(memory, max - 2 * levels::SPILL.margin(max))
+                || !exceeds(memory, max - 2 * policy::SPILL.margin(max))
             {
                 search.backoff_until_ms = 0;
                 self.lacks_candidates_below_bytes.store(0, SeqCst);
@@ -239,7 +236,7 @@ impl Spill {
         let memory_before = memory.counted_bytes();
         let SearchResult { bytes, unspillable } = search.fill_batch(memory);
         self.batches.fetch_add((bytes > 0).into(), Relaxed);
-        let credited_bytes = if memory.is_above(levels::SPILL_OVERDRAFT) { 0 } else { bytes };
+        let credited_bytes = if memory.is_above(policy::OVERFULL) { 0 } else { bytes };
         self.write_credit.lock().grant(memory_before, credited_bytes);
         match unspillable {
             None => self.lacks_candidates_below_bytes.store(0, SeqCst),
@@ -309,21 +306,16 @@ impl Spill {
     }
 }
 
-/// Returns the memory above which the spiller counts as behind.
+/// Returns the memory above which the spiller counts as behind, and large writes wait.
 fn high_watermark(max: u64) -> u64 {
-    levels::SPILL.of(max) + levels::SPILL_DELAYS_LARGE_WRITES.margin(max)
-}
-
-/// Returns the memory above which large writes wait.
-fn large_write_limit(max: u64) -> u64 {
-    levels::SPILL_DELAYS_LARGE_WRITES.of(max)
+    policy::EVICTION.of(max)
 }
 
 /// Returns the limit up to which a request is admitted, if that of the node is `max`.
 #[inline]
 pub(super) fn admission_limit(memory: &Memory, request: Args<'_>, max: u64) -> u64 {
     let is_large = || request_bytes(request) >= LARGE_REQUEST_BYTES_MIN;
-    if is_active(memory) && is_large() { large_write_limit(max) } else { max }
+    if is_active(memory) && is_large() { high_watermark(max) } else { max }
 }
 
 fn exceeds(memory: &Memory, bytes: u64) -> bool {
@@ -348,7 +340,7 @@ pub(crate) fn is_unwritable(memory: &Memory) -> bool {
 #[inline]
 pub(crate) fn is_overdrawn(memory: &Memory) -> bool {
     let max = memory.max();
-    let overdraft = levels::OVERDRAFT.margin(max).max(LOAD_OVERDRAFT_BYTES_MIN);
+    let overdraft = policy::OVERDRAFT.margin(max).max(LOAD_OVERDRAFT_BYTES_MIN);
     memory.spill.as_ref().is_some_and(|spill| spill.has_write_failed())
         && exceeds(memory, max.saturating_add(overdraft))
 }
@@ -370,11 +362,11 @@ pub(crate) fn promotion_budget(memory: &Memory, spec: &Spec) -> PromotionBudget 
     let has_room = if spill.lacks_candidates(memory) {
         false
     } else if spill.has_write_failed() {
-        !memory.is_above(levels::SPILL_OVERDRAFT)
+        !memory.is_above(policy::OVERFULL)
     } else {
         !exceeds(memory, high_watermark(max))
     };
-    let headroom = levels::SPILL.margin(max);
+    let headroom = policy::SPILL.margin(max);
     PromotionBudget {
         bytes: if has_room { headroom } else { 0 },
         only_warm: exceeds(memory, max - 2 * headroom),
@@ -384,11 +376,11 @@ pub(crate) fn promotion_budget(memory: &Memory, spec: &Spec) -> PromotionBudget 
 /// Returns whether spilling has made room for a write that is above its [limit](admission_limit). The caller must have subscribed to the
 /// node's changes.
 pub(crate) fn room_for_write(memory: &Memory) -> SpillRoom {
-    if super::is_always_full(memory.max()) {
+    if policy::is_always_full(memory.max()) {
         return SpillRoom::Exhausted;
     }
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
-    room(memory, high_watermark)
+    room(memory)
 }
 
 /// Returns whether the [credit](WriteCredit) admits a write that has no room, and charges it.
@@ -426,19 +418,19 @@ impl Readmission {
     /// Returns whether memory is still low enough for the write.
     pub(crate) fn is_valid(self, memory: &Memory) -> bool {
         let max = memory.max();
-        let overdraft = levels::SPILL_OVERDRAFT.margin(max) + self.pinned_bytes;
+        let overdraft = policy::OVERFULL.margin(max) + self.pinned_bytes;
         memory.slots.keyspace().used_bytes() <= max.saturating_add(overdraft)
     }
 }
 
-fn room(memory: &Memory, limit: fn(u64) -> u64) -> SpillRoom {
+fn room(memory: &Memory) -> SpillRoom {
     let Some(spill) = memory.spill.as_ref().filter(|_| is_active(memory)) else {
         return SpillRoom::Exhausted;
     };
     // Other slots go on while the values to spill are in a busy one.
     let is_spiller_blocked = is_blocked_by_busy_slots(memory);
-    if !exceeds(memory, limit(memory.max()))
-        || is_spiller_blocked && !memory.is_above(levels::OVERDRAFT)
+    if !exceeds(memory, high_watermark(memory.max()))
+        || is_spiller_blocked && !memory.is_above(policy::OVERDRAFT)
     {
         return SpillRoom::Available;
     }
@@ -458,28 +450,19 @@ pub(crate) fn is_blocked_by_busy_slots(memory: &Memory) -> bool {
     })
 }
 
-/// Waits while the spiller is making room for values from the disk, or for the records of a replica.
-#[inline]
+/// Wakes the spiller, if there is one.
+pub(crate) fn wake(memory: &Memory) {
+    memory.spill.iter().for_each(|spill| spill.wake.notify_one());
+}
+
+/// Waits while the spiller is making room for values from the disk, for migrating slots or for the records of a replica.
 pub(crate) async fn until_room(memory: &Memory) {
-    until_below(memory, large_write_limit).await;
-}
-
-/// Waits while the spiller is making room for migrating slots.
-pub(super) async fn until_room_for_import(memory: &Memory) {
-    until_below(memory, high_watermark).await;
-}
-
-async fn until_below(memory: &Memory, limit: fn(u64) -> u64) {
     let Some(spill) = &memory.spill else { return };
     let mut changes = memory.slots.changes();
     let batches = spill.batches.load(Relaxed);
     // Clients that write faster than the disk may take the room of every batch first.
-    let has_turn =
-        || spill.batches.load(Relaxed) > batches && !memory.is_above(levels::SPILL_OVERDRAFT);
-    while room(memory, limit) == SpillRoom::Pending
-        && !has_turn()
-        && changes.changed().await.is_ok()
-    {}
+    let has_turn = || spill.batches.load(Relaxed) > batches && !memory.is_above(policy::OVERFULL);
+    while room(memory) == SpillRoom::Pending && !has_turn() && changes.changed().await.is_ok() {}
 }
 
 /// Reads values on another thread. A pin holds the error of a read that has failed.

@@ -16,8 +16,8 @@ use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
 use super::assignment::step_slot;
 use crate::durability::replica::NO_SEQUENCE;
 use crate::memory::capacity::ImportCapacity;
+use crate::memory::policy;
 use crate::node::Node;
-use crate::state::memory_levels as levels;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
 
@@ -33,8 +33,7 @@ pub(super) fn may_keep(node: &Node, view: &View) -> bool {
 fn has_room(node: &Node) -> bool {
     let capacity = ImportCapacity::of(&node.memory).without_eviction();
     let limit = capacity.limit_bytes();
-    capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst)
-        <= levels::STALE_REPLICAS.of(limit)
+    capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst) <= policy::EVICTION.of(limit)
 }
 
 /// Returns whether `decision` leaves its slots with too few replicas, none of which is the node `me`.
@@ -73,15 +72,20 @@ pub(crate) fn mark_outdated(node: &Node, slots: &SlotSet) {
 /// Drops the stale replicas of the slots that have their replicas again, or all of them if the node is nearly full. No slot may be
 /// locked.
 pub(crate) fn drop_unneeded(node: &Node) {
-    // A burst of writes, or a spill file, can make the node evict keys while it seems to have room.
-    let has_run_short = node.memory.has_run_short.swap(false, SeqCst);
-    if node.slots.stale_replicas.by_term().is_empty() {
+    if node.slots.stale_replicas.is_empty() {
         return;
     }
-    let is_full = has_run_short || !has_room(node);
+    let is_full = !has_room(node);
     drop_where(node, node.slots.stale_replicas.by_term(), |view, slot| {
         is_full || view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas
     });
+}
+
+/// Drops all stale replicas, because keys would otherwise be evicted. No slot may be locked.
+pub(crate) fn drop_all(node: &Node) {
+    if !node.slots.stale_replicas.is_empty() {
+        drop_where(node, node.slots.stale_replicas.by_term(), |_, _| true);
+    }
 }
 
 /// Drops stale replicas of the slots of `source`, so that an import from that node gets `bytes` more. `source` is running, so none of

@@ -27,7 +27,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a client that is being switched waits for this port to learn its new master.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// About the most memory that a connection takes, in bytes.
+/// A connection may take this many bytes of the memory that a full node has left. That is about twice what it needs.
 const CONNECTION_BYTES: usize = 32 << 10;
 /// The port takes this many connections even if memory and open files are scarce.
 const CONNECTIONS_MIN: usize = 256;
@@ -61,7 +61,7 @@ impl Sentinel {
         // The connections of this port do not count towards `maxclients`, so they may use only the files that it leaves.
         let files = node.clients.ceiling().saturating_sub(node.clients.max());
         let connections_max =
-            files.min(node.clients.buffer_bytes_max() / CONNECTION_BYTES).max(CONNECTIONS_MIN);
+            files.min(node.memory.room_bytes() as usize / CONNECTION_BYTES).max(CONNECTIONS_MIN);
         let sentinel = Arc::new(Self {
             node: Arc::clone(node),
             tls: TlsAcceptor::new(&node.network.tls),

@@ -33,7 +33,7 @@ use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{
     control, credentials, drain, handover, housekeeping, mode_switch, near_cache, node_lease,
-    replication, watchdog,
+    reclaimer, replication, watchdog,
 };
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
@@ -183,10 +183,8 @@ impl DataNode {
         task::thread("annulet-keeper", async move || {
             tokio::join!(biased; housekeeping::run(Arc::clone(&keeper)), mode_switch::run(keeper));
         })?;
-        let evicting = Arc::clone(&node);
-        task::thread("annulet-evictor", async move || {
-            evicting.memory.run_background_eviction(&evicting.lifecycle).await
-        })?;
+        let reclaiming = Arc::clone(&node);
+        task::thread("annulet-reclaim", async move || reclaimer::run(reclaiming).await)?;
         let compressing = Arc::clone(&node);
         task::background_thread("annulet-compress", async move || {
             compression::run(&compressing.memory, &compressing.lifecycle).await

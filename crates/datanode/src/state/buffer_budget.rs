@@ -10,9 +10,9 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::memory_levels as levels;
-
 const MIB: u64 = 1024 * 1024;
+/// The keys take 1/16 more memory than is counted for them, because of the holes between them.
+const SLACK_SHARE: u64 = 16;
 /// The memory of an empty process: its code, its threads and the tables of the slots.
 const PROCESS_BYTES: u64 = 32 * MIB;
 /// The memory of the keys is rounded up to 1/32 of the node's memory. So the limits change rarely, and they fall before the
@@ -168,16 +168,16 @@ impl BudgetInputs {
     /// Returns about the highest `maxmemory` in bytes that leaves the smallest budget free.
     pub(crate) fn safe_maxmemory(self) -> u64 {
         let bytes = self.node_bytes.saturating_sub(PROCESS_BYTES + BUDGET_BYTES_MIN);
-        bytes - levels::WASTE_BUDGETED.of(bytes)
+        bytes - bytes / SLACK_SHARE
     }
 
     fn bytes(self) -> u64 {
         let step = (self.node_bytes / KEY_STEPS).max(1);
         // A full cache stays a little below `maxmemory`, but that memory is not free.
-        let key_bytes = self.key_bytes + levels::EVICTION_TARGET_MIN.margin(self.key_bytes);
+        let key_bytes = self.key_bytes + self.key_bytes / SLACK_SHARE;
         let key_bytes = (key_bytes / step + 1).saturating_mul(step);
         let key_bytes = if self.maxmemory > 0 { key_bytes.min(self.maxmemory) } else { key_bytes };
-        let overhead = PROCESS_BYTES + levels::WASTE_BUDGETED.of(key_bytes);
+        let overhead = PROCESS_BYTES + key_bytes / SLACK_SHARE;
         self.node_bytes.saturating_sub(key_bytes).saturating_sub(overhead).max(BUDGET_BYTES_MIN)
     }
 
@@ -303,7 +303,7 @@ mod tests {
     use super::*;
 
     const CONTAINER: u64 = 512 * MIB;
-    const AUTO: u64 = levels::AUTO_MAXMEMORY.of(CONTAINER);
+    const AUTO: u64 = CONTAINER / 10 * 7;
     const LARGE_MACHINE: u64 = 128 * 1024 * MIB;
 
     fn inputs(node_bytes: u64, maxmemory: u64, key_bytes: u64) -> BudgetInputs {

@@ -1,4 +1,4 @@
-//! Periodic work of a node: removing expired keys, reporting accesses, defragmenting memory after a migration, measuring the load.
+//! Periodic work of a node: removing expired keys, reporting accesses, measuring the load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use annulet_cluster::message::{Traffic, WORKLOAD_WINDOW_MS};
 use annulet_commands::EventClass;
-use annulet_net::{clock, process, task};
+use annulet_net::{clock, task};
 use annulet_ring::Slot;
-use annulet_store::{DetachedEntries, UnixMillis};
+use annulet_store::UnixMillis;
 
 use crate::memory::access_reports::AccessReporter;
 use crate::memory::analysis::AnalysisDriver;
@@ -20,30 +20,17 @@ use crate::node::Node;
 use crate::pubsub::broker::tracking::TrackingLimits;
 use crate::reconfiguration::stale_replicas;
 use crate::state::lifecycle::DrainState;
-use crate::state::lock_time::measured;
 use crate::state::stats;
 use crate::state::stats::{RateBaseline, ServedKeys};
-use crate::util::lazy_free::free_here;
 
 /// How often expired keys are removed.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Buckets of a slot's table that are defragmented under one lock.
-const BUCKETS_PER_LOCK_MAX: usize = 256;
 /// How long the search for expired keys may take in one interval, in milliseconds.
 const EXPIRY_MS_MAX: u64 = 25;
 /// Slots that are examined between two pauses for other work.
 const SLOTS_PER_TURN_MAX: usize = 256;
-/// Old allocations that are freed together while entries are defragmented; see `Entries::defrag`.
-const DEFRAG_ENTRIES_MAX: usize = 8192;
-/// A batch of defragmentation also ends once its old allocations take this many bytes. Until they are freed, each entry takes its
-/// memory twice.
-const DEFRAG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Entries are defragmented when at least one was migrated for every ten that are left.
 const DEFRAG_RATIO: u64 = 10;
-/// Defragmentation has helped if it has freed this part of the resident memory.
-const DEFRAG_HELPS_SHARE: u64 = 100;
-/// Upper bound for the duration of defragmenting, in milliseconds.
-const DEFRAG_MS_MAX: u64 = 3_600_000;
 /// Rounds of expiry between two counts of the keys on an idle node. Each count locks all slots.
 const IDLE_ROUNDS_PER_MEASUREMENT: u32 = 50;
 /// Rounds of expiry between two measurements.
@@ -113,6 +100,9 @@ pub(crate) async fn run(node: Arc<Node>) {
         let used_bytes = node.slots.keyspace().used_bytes();
         let has_resized = node.memory.max() > 0
             && used_bytes.abs_diff(measured_bytes) > node.memory.max() / RESIZE_SHARE;
+        if latest != version {
+            node.memory.share_with_neighbours();
+        }
         if is_leaving || latest != version || has_resized {
             version = latest;
             measured_bytes = used_bytes;
@@ -133,7 +123,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             node.clients.park_idle(clock::unix_micros());
             node.durability.resync_backlogs.remove_expired(now);
             node.slots.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
-            defrag_if_due(&node);
+            check_sparseness(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
             if round % ROUNDS_PER_DEDUP_EXPIRY == 0 {
                 let view = node.topology.view();
@@ -289,110 +279,21 @@ fn measure(node: &Node) {
     node.stats.used_bytes_peak.fetch_max(node.memory.used_bytes(), Relaxed);
 }
 
-/// Gives memory back to the system after migrations, when no more slots are moving, and after evictions that have left
-/// room in many pages.
-fn defrag_if_due(node: &Arc<Node>) {
+/// Asks for a defragmentation after migrations have taken many keys away, when no more slots are moving.
+fn check_sparseness(node: &Node) {
     let dropped = stats::get(&node.migration.entries_dropped);
-    let left = node.stats.served.lock().keys;
-    let is_sparse = dropped > 0 && dropped * DEFRAG_RATIO >= left;
-    if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !node.memory.is_defrag_due() {
-        return;
+    if dropped > 0
+        && dropped * DEFRAG_RATIO >= node.stats.served.lock().keys
+        && stats::get(&node.migration.slots_leaving) == 0
+    {
+        node.migration.entries_dropped.store(0, Relaxed);
+        node.memory.is_sparse.store(true, Relaxed);
     }
-    drop(start_defrag(node));
-}
-
-/// Defragments all entries in the background. The receiver is closed when that has ended.
-pub(super) fn start_defrag(node: &Arc<Node>) -> tokio::sync::oneshot::Receiver<()> {
-    let (running, ended) = tokio::sync::oneshot::channel();
-    node.migration.entries_dropped.store(0, Relaxed);
-    // Prevents a second run while this one is under way.
-    node.memory.resident.record_defrag(clock::boot_millis(), DEFRAG_MS_MAX, true);
-    let node = Arc::clone(node);
-    // On a thread that serves no clients: it takes long.
-    task::blocking(move || {
-        let before = process::resident_bytes();
-        let started_ms = clock::boot_millis();
-        let entries = defrag(&node);
-        process::release_free_memory();
-        let after = process::resident_bytes();
-        let now_ms = clock::boot_millis();
-        let freed = before.saturating_sub(after);
-        let has_helped = freed >= before / DEFRAG_HELPS_SHARE;
-        node.memory.resident.record_defrag(now_ms, now_ms - started_ms, has_helped);
-        if has_helped {
-            let freed_mb = freed / 1_000_000;
-            tracing::info!("defragmented {entries} keys, which freed {freed_mb} MB");
-        }
-        drop(running);
-    });
-    ended
-}
-
-/// Defragments all entries, and returns their number. Blocks the calling thread.
-pub(super) fn defrag(node: &Arc<Node>) -> usize {
-    let mut total = 0;
-    let mut from = Some((Slot::FIRST, 0));
-    while let Some(next) = from {
-        // A new thread for each batch: the allocator keeps what a thread has freed for that thread, and would use it
-        // for the next entries, wherever in memory it is. It is given back when the thread ends.
-        let packing = Arc::clone(node);
-        let packed = task::on_new_thread("annulet-pack", move || defrag_batch(&packing, next));
-        let Some((entries, next)) = packed else { break };
-        total += entries;
-        from = next;
-    }
-    total
-}
-
-/// Defragments entries until enough old allocations wait to be freed. Returns their number, and the slot and bucket to
-/// continue from.
-fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
-    let mut old: Vec<DetachedEntries> = Vec::new();
-    let mut entries = 0;
-    let mut bytes = 0;
-    let mut bucket = bucket;
-    for slot in Slot::all().skip(first.index()) {
-        loop {
-            if entries >= DEFRAG_ENTRIES_MAX || bytes >= DEFRAG_BYTES_MAX {
-                free_here(old);
-                return (entries, Some((slot, bucket)));
-            }
-            let (detached, next) = measured(&node.stats, || {
-                node.slots
-                    .lock(slot)
-                    .map(|mut guard| guard.entries().defrag(bucket, BUCKETS_PER_LOCK_MAX))
-                    .unwrap_or_default()
-            });
-            entries += detached.len();
-            bytes += detached.bytes();
-            old.push(detached);
-            task::preemption_point();
-            task::pace();
-            bucket = next.unwrap_or(0);
-            if next.is_none() {
-                break;
-            }
-        }
-    }
-    free_here(old);
-    (entries, None)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::tests::member::Member;
-
-    #[tokio::test]
-    async fn a_batch_of_the_defragmentation_is_limited_by_its_bytes() {
-        let (member, _listener) = Member::new(1, Config::default());
-        let value = [0; 16_000];
-        let fitting = DEFRAG_BYTES_MAX as usize / value.len();
-        (0..4 * fitting).for_each(|key| member.put(&key.to_string(), &value));
-        let (entries, next) = defrag_batch(&member.node, (Slot::FIRST, 0));
-        assert!(next.is_some() && (fitting / 2..2 * fitting).contains(&entries), "{entries}");
-    }
 
     /// The slots that are examined when these stay due, as in a slot that another node owns.
     fn looks(due: &[u16], first: u16) -> Vec<u16> {

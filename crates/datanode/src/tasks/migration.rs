@@ -11,7 +11,7 @@
 //! | frame | from | meaning |
 //! |---|---|---|
 //! | `SCRIPT script` | source | a script that clients may name by its SHA1 |
-//! | `LEARN attempt overcommit kind urgent evict (epoch:slots sizes)...` | source | an export of these slots begins |
+//! | `LEARN attempt kind room evictable (epoch:slots sizes)...` | source | an export of these slots begins |
 //! | `LEARNING (slot term sequence)...` or `REFUSED cause reason` | target | the target is ready for the import and has these copies from its disk, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
 //! | `MARK number` | source | asks the target to confirm everything up to here |

@@ -21,7 +21,6 @@ use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot, SlotSet};
 use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
-use super::housekeeping::start_defrag;
 use crate::exec::mode_switch::{
     COPY_TOO_LARGE, discard_hidden_keys, pace_deletions, prepare_switch,
 };
@@ -334,12 +333,6 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     if is_complete {
         // Hidden keys are left only if the cluster has lost the record of their switch.
         let kept_bytes = if is_limit_raised { node.memory.hidden_bytes(sharding) } else { 0 };
-        // Under the lower limit, keys would be evicted for the holes that the deleted keys have left between them.
-        if node.memory.has_copy_left_holes(kept_bytes) {
-            let _ = start_defrag(node).await;
-            // A measurement from a long deletion would otherwise count for some more seconds.
-            node.memory.resident.set_wasted(0);
-        }
         node.memory.allow_for_hidden_keys(kept_bytes);
     }
     is_complete

@@ -12,9 +12,9 @@ use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
 use crate::memory::compression;
+use crate::memory::policy;
 use crate::peer::requests::{Gather, PeerRequest};
 use crate::reconfiguration::settings;
-use crate::state::memory_levels as levels;
 
 const LIMIT: u64 = 8_000_000;
 
@@ -27,14 +27,13 @@ fn pure_cache() -> Config {
 }
 
 #[tokio::test]
-async fn a_node_that_evicts_nothing_refuses_writes_for_its_keys_and_not_for_unused_pages() {
+async fn a_node_that_evicts_nothing_refuses_writes_for_its_keys() {
     let member = Member::with(Config {
         maxmemory: LIMIT.to_string(),
         maxmemory_policy: "noeviction".to_owned(),
         ..Config::default()
     });
     member.thaw();
-    member.node.memory.resident.set_wasted(LIMIT / 2);
     let mut client = Wire::to(&member.client).await;
     let large = "x".repeat(5_000_000);
     let refused = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
@@ -75,24 +74,6 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
         }
     };
     tokio::time::timeout(TIMEOUT, evicted).await.expect("the new key is evicted");
-}
-
-#[tokio::test]
-async fn no_key_is_evicted_for_the_holes_of_a_switch() {
-    let member = Member::with(pure_cache());
-    let memory = &member.node.memory;
-    let db = Db::default();
-    let mut guard = member.node.slots.keyspace().lock(db.slot_of(b"key"));
-    guard.entries().put(UnixMillis(1), db, b"key", &vec![0; LIMIT as usize * 3 / 4], None);
-    drop(guard);
-    memory.allow_for_hidden_keys(LIMIT / 100);
-    memory.resident.set_wasted(LIMIT / 2);
-    assert!(memory.evict_to_fit(db, None));
-    assert_eq!(stats::get(&memory.evicted), 0);
-
-    memory.allow_for_hidden_keys(0);
-    assert!(memory.evict_to_fit(db, None));
-    assert_eq!(stats::get(&memory.evicted), 1, "the holes count again after the switch");
 }
 
 /// Writes values of 10 kB, as much as twice the limit. Returns how many were refused.
@@ -497,7 +478,7 @@ async fn compression_is_due_before_a_nearly_full_node_would_evict_even_after_man
         guard.entries().put(UnixMillis(1), db, &key(number), value.as_bytes(), None);
     };
     let mut keys = 0;
-    while keyspace.used_bytes() < levels::FULL_SYNC.of(LIMIT) {
+    while keyspace.used_bytes() < policy::SPILL.of(LIMIT) {
         put(keys);
         keys += 1;
         compression::make_room_blocking(memory);
@@ -511,7 +492,7 @@ async fn compression_is_due_before_a_nearly_full_node_would_evict_even_after_man
         compression::make_room_blocking(memory);
     }
     while !compression::is_due(memory) {
-        assert!(keyspace.used_bytes() < levels::SHARED_EVICTION.of(LIMIT));
+        assert!(keyspace.used_bytes() < policy::EVICTION.of(LIMIT));
         put(keys);
         keys += 1;
     }

@@ -8,7 +8,8 @@
 //! score    = coldness + log2(size / typical size) / 2                the entry with the highest score is evicted
 //! access:    heat = 1 + log2(1 + 2^(-coldness - (1 if it was accessed before)))
 //! ```
-//! All logarithms are in sixteenths of a doubling. So an entry of four times the size needs twice the heat to stay.
+//! All logarithms are in sixteenths of a doubling. So an entry of four times the size needs twice the heat to stay. The penalty for
+//! size grows with the time since the last access, so a large value that is new or in steady use stays.
 //!
 //! One access per second counts, so that most reads write nothing. Under an LFU policy every access counts, and the
 //! half-life is at least a minute: then heat is a frequency that clients can compare.
@@ -31,6 +32,8 @@ const GROWTHS: usize = 256;
 const NO_BAR: i32 = i32::MAX;
 /// Size changes the score by at most three doublings of heat, because a large value may be costly to compute again.
 const SIZE_PENALTY_MAX: i64 = 3 * STEP;
+/// A large entry that nobody has used since it was written cools up to four times as fast as others, and a used one up to twice as fast.
+const UNREAD_PENALTY_FACTOR: i64 = 3;
 /// Evictions between two adjustments of the half-life.
 const EVICTIONS_PER_ADJUSTMENT: u32 = 500;
 
@@ -158,16 +161,21 @@ impl EvictionScorer {
             0 => 0,
             typical => (log_size(bytes) - i64::from(typical)) / 2,
         };
-        // If a cache turns over within seconds, no heat builds up. A large key that is read every second must stay there too.
-        let is_in_use = access.heat() > 0 && access.idle_seconds(now) <= 1;
+        // An idle time of one second may be a moment. Without the limit, a large entry would be the coldest from its first instant.
+        let cooled = self.cooled(access.idle_seconds(now).saturating_sub(1));
+        let penalty_max = if access.heat() > 0 { cooled } else { UNREAD_PENALTY_FACTOR * cooled };
         self.coldness(access, now)
-            + penalty.clamp(-SIZE_PENALTY_MAX, if is_in_use { 0 } else { SIZE_PENALTY_MAX })
+            + penalty.clamp(-SIZE_PENALTY_MAX, penalty_max.min(SIZE_PENALTY_MAX))
     }
 
     /// Returns how cold an entry is, in sixteenths of a doubling.
     pub(crate) fn coldness(&self, access: AccessStats, now: UnixMillis) -> i64 {
-        let cooled = u64::from(access.idle_seconds(now)) * u64::from(self.cooling.load(Relaxed));
-        (cooled >> 16) as i64 - i64::from(access.heat())
+        self.cooled(access.idle_seconds(now)) - i64::from(access.heat())
+    }
+
+    /// Returns how much an entry cools in this many seconds.
+    fn cooled(&self, seconds: u32) -> i64 {
+        ((u64::from(seconds) * u64::from(self.cooling.load(Relaxed))) >> 16) as i64
     }
 }
 
@@ -276,6 +284,18 @@ mod tests {
         let new = AccessStats::at(UnixMillis(4 * SECOND));
         assert!(cold(new, 5) > cold(access, 5));
         assert!(cold(new, 5) < cold(access, 60), "it is cold after a minute");
+    }
+
+    #[test]
+    fn a_large_entry_outlasts_old_small_ones_while_it_is_new_or_in_steady_use() {
+        let heat = EvictionScorer::default();
+        heat.cooling.store(cooling(100.0), Relaxed);
+        heat.typical_size.store(log_size(100) as i32, Relaxed);
+        let at = |second| UnixMillis(second * SECOND);
+        let old_small = heat.score(AccessStats::at(at(0)), 100, at(100));
+        let stays = |access| heat.score(access, 2_000_000, at(100)) < old_small;
+        assert!(stays(AccessStats::at(at(90))) && !stays(AccessStats::at(at(60))));
+        assert!(stays(heat.accessed(AccessStats::at(at(20)), || 2_000_000, at(60))));
     }
 
     #[test]

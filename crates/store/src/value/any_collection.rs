@@ -84,6 +84,13 @@ macro_rules! types {
                 }
             }
 
+            /// See [`Collection::reallocate`].
+            pub(crate) fn reallocate(&mut self, position: usize) -> Option<usize> {
+                match self {
+                    $(AnyCollection::$type(collection) => collection.reallocate(position),)+
+                }
+            }
+
             /// Appends an encoded edit with the members from `position` on: see [`Collection::export_from`].
             pub(crate) fn export_from(
                 &self,

@@ -198,6 +198,11 @@ impl Collection for Hash {
         matches!(&self.0, Members::Paged(table) if table.is_shared())
     }
 
+    fn reallocate(&mut self, position: usize) -> Option<usize> {
+        let Members::Paged(table) = &mut self.0 else { return None };
+        table.reallocate(position)
+    }
+
     fn encode(edit: HashEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

@@ -99,6 +99,10 @@ impl Collection for List {
         self.pages.is_shared()
     }
 
+    fn reallocate(&mut self, position: usize) -> Option<usize> {
+        self.pages.reallocate(position)
+    }
+
     fn encode(edit: ListEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

@@ -236,6 +236,14 @@ impl<const VALUES: bool> PagedTable<VALUES> {
         Some(table)
     }
 
+    /// Copies the page with this number to new allocations. Returns the number of the next one.
+    pub(super) fn reallocate(&mut self, number: usize) -> Option<usize> {
+        if number < self.pages {
+            self.change_page(number, 0, false, Page::reallocate);
+        }
+        Some(number + 1).filter(|next| *next < self.pages)
+    }
+
     /// Makes a change. Returns by how much the number of rows has changed, `None` if nothing has.
     pub(super) fn edit(&mut self, key: &[u8], edit: RowEdit<'_>) -> Option<isize> {
         self.edit_page(key, edit).inspect(|_| self.resize())

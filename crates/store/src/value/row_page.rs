@@ -5,7 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::capacity::arc_bytes;
-use super::copy_on_write::count_if_shared;
+use super::copy_on_write::{count_if_shared, moved};
 use super::rows::{ExternalBytes, Rows, Splice};
 use crate::primitives::heap::class_bytes;
 
@@ -62,6 +62,17 @@ impl Page {
                 }
             }
         }
+    }
+
+    /// Copies the page to new allocations.
+    pub(super) fn reallocate(&mut self) {
+        let bytes = self.heap_bytes();
+        match self {
+            Page::Inline(rows) => count_if_shared(rows, |_| bytes),
+            Page::Mixed(mixed) => count_if_shared(mixed, |_| bytes),
+        }
+        let (rows, own) = self.rows::<true>().parts();
+        *self = Page::new(rows, own.iter().map(moved).collect());
     }
 
     /// Splits the rows by `is_high`. Returns those for which it is false, those for which it is true, and the number of

@@ -97,6 +97,15 @@ impl Collection for SortedSet {
         self.pages.is_shared()
     }
 
+    fn reallocate(&mut self, position: usize) -> Option<usize> {
+        // The positions of the index follow those of the members.
+        let len = self.pages.len();
+        match position.checked_sub(len) {
+            None => self.pages.reallocate(position).or(self.index.as_ref().map(|_| len)),
+            Some(position) => Some(len + self.index.as_mut()?.reallocate(position)?),
+        }
+    }
+
     fn encode(edit: SortedSetEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

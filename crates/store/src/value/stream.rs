@@ -164,6 +164,11 @@ impl Collection for Stream {
         matches!(&self.0, StreamEncoding::Large(body) if body.entries.is_shared())
     }
 
+    fn reallocate(&mut self, position: usize) -> Option<usize> {
+        let StreamEncoding::Large(body) = &mut self.0 else { return None };
+        body.entries.0.reallocate(position)
+    }
+
     fn encode(edit: StreamEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

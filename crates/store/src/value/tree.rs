@@ -61,6 +61,9 @@ pub(crate) trait Page: Clone + Default {
 
     /// Removes some of the members, but not all.
     fn remove(&mut self, range: Range<usize>);
+
+    /// Moves the members that a clone of the page would share.
+    fn move_members(&mut self) {}
 }
 
 /// A page, or an inner node with children. All pages have the same depth.
@@ -153,6 +156,15 @@ impl<P: Page> Tree<P> {
         change: impl FnOnce(&mut P, usize) -> (R, Option<P>),
     ) -> R {
         self.edit(&SeparatorSearch(is_reached), change)
+    }
+
+    /// Copies the page with the member at `position` and the path to it, if a clone shares them. Returns the position after that page.
+    pub(crate) fn reallocate(&mut self, position: usize) -> Option<usize> {
+        let end = self.edit_at(position, |page, start| {
+            page.move_members();
+            (start + page.len(), None)
+        });
+        (end < self.len()).then_some(end)
     }
 
     /// Appends a page, whose members must follow all others.

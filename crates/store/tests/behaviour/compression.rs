@@ -236,7 +236,7 @@ fn exports_dumps_and_defragmentation_keep_the_plain_bytes() {
     let mut guard = keyspace.lock(slot());
     let entries = &mut guard.entries();
     let plain = fill_with_all_sizes(entries);
-    drop(entries.defrag(0, usize::MAX));
+    drop(entries.defrag(Default::default(), usize::MAX));
     assert_eq!(exported(entries), plain);
     let mut dumped = crate::Contents::new();
     let mut decoder = DumpDecoder::default();

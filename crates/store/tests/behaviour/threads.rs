@@ -60,7 +60,7 @@ fn threads_that_prefetch_write_grow_and_expire_disturb_each_other_in_nothing() {
                             assert_eq!(length.as_string().map(<[u8]>::len), Some(5_004));
                             entries.remove(now, db(0), &shared);
                         }
-                        _ => drop(entries.defrag(number as usize % 512, 64)),
+                        _ => drop(entries.defrag(Default::default(), number as usize % 512)),
                     }
                     if let Some(due) = keyspace.due(now, Slot::FIRST)
                         && due == entries.slot()

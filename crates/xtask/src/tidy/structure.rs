@@ -15,7 +15,7 @@ const FOLDER_ORDERS: &[(&str, &str)] = &[
     ),
     ("tasks", "control drain|migration|mode_switch|persistence|replication"),
     ("peer", "server forwarded requests link"),
-    ("memory", "analysis spill"),
+    ("memory", "analysis write_room|replicas expiry|compression|spill|eviction|defrag policy"),
     ("durability", "replica|replication gate|log_queue positions"),
     ("state", "migration|network|slots lifecycle clients stats topology"),
 ];
@@ -32,9 +32,19 @@ const CYCLE_MODULES_MAX: usize = 5;
 const NODE_FILE: &str = "crates/datanode/src/node.rs";
 /// The largest number of fields of `Node`, and of `Coordinator`.
 const FIELDS_MAX: usize = 15;
+/// The file that defines the levels of memory, and their largest number. No other file can construct one.
+const LEVELS_FILE: &str = "crates/datanode/src/memory/policy.rs";
+const LEVELS_MAX: usize = 10;
 
 /// Checks the crate `datanode`, and the coordinator.
 pub(crate) fn check(files: &[File], findings: &mut Vec<Finding>) {
+    for source in files.iter().filter(|it| it.path == LEVELS_FILE).map(Source::new) {
+        // The first match is the definition of the type.
+        if let Some((at, _)) = source.code.match_indices("Level(").nth(LEVELS_MAX + 1) {
+            let message = format!("more than {LEVELS_MAX} levels of memory; use one that exists");
+            findings.push(source.finding(at, message));
+        }
+    }
     for (name, path, orders) in [
         ("datanode", "crates/datanode/src/", FOLDER_ORDERS),
         ("cluster", COORDINATOR_PATH, COORDINATOR_ORDER),

@@ -200,6 +200,9 @@ pub struct NodeRow {
     /// Why the node's latest drain was cancelled, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_error: Option<String>,
+    /// About how many bytes of keys the other nodes would evict if this node were drained now.
+    #[serde(default)]
+    pub drain_evicts_bytes: u64,
     /// Number of slots that the node owns.
     pub slots: usize,
     /// Number of slots of which the node is an in-sync replica.

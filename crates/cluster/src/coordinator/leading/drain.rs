@@ -4,7 +4,7 @@ use annulet_ring::{NodeId, SlotSet};
 
 use super::demotion::end_demotion_for_drain;
 use crate::coordinator::api::{AdminError, DepartedNode};
-use crate::coordinator::state::{BootstrapState, Cluster, Leader, Member, Migrations};
+use crate::coordinator::state::{BootstrapState, Cluster, Drain, Leader, Member, Migrations};
 use crate::message::{MemberState, ToNode};
 
 /// A change of a node's keys shows in its heartbeats within this many milliseconds.
@@ -41,7 +41,7 @@ pub(crate) fn begin_drain(
     cluster.put_member(&info, stay);
     let node = &info.node;
     let slots = cluster.slots.owned(id);
-    cluster.log_info(match evicted_by_drain(cluster, id) {
+    cluster.log_info(match cluster.evicted_by_drain(id) {
         0 => format!("{node}: draining; {slots} slots to migrate"),
         bytes => format!(
             "{node}: draining; {slots} slots to migrate, and about {} MB of keys will be evicted: the other nodes are full",
@@ -49,16 +49,6 @@ pub(crate) fn begin_drain(
         ),
     });
     Ok(true)
-}
-
-/// Returns approximately how many bytes of keys will be evicted when the slots of a member move to the others in
-/// equal shares.
-pub(crate) fn evicted_by_drain(cluster: &Cluster, id: &NodeId) -> u64 {
-    let Some(leaving) = cluster.members.get(id) else { return 0 };
-    let others = cluster.drain_targets().filter(|(other, _)| *other != id);
-    let share = leaving.load.used_bytes / others.clone().count().max(1) as u64;
-    let missing = |free: Option<u64>| free.map_or(0, |free| share.saturating_sub(free));
-    others.map(|(_, member)| missing(member.load.free_bytes)).sum()
 }
 
 /// Lets members leave that hold no slots any more, as soon as every other connected member has applied the
@@ -137,7 +127,7 @@ pub(super) fn cancel_drains_without_target(cluster: &mut Cluster) {
 /// The sizes in heartbeats may be outdated. So the drain first waits, and is cancelled only if a later plan finds no room either.
 pub(super) fn cancel_drain_without_room(leader: &mut Leader<'_>, now_ms: u64) -> bool {
     let Leader { cluster, plan, timers, .. } = leader;
-    let Some(id) = plan.drain_without_room(cluster) else {
+    let Some((id, _)) = plan.drains(cluster).find(|(_, it)| *it == Drain::AwaitingRoom) else {
         timers.drain_check_ms = None;
         return false;
     };
@@ -159,11 +149,10 @@ pub(super) fn cancel_stuck_drains(leader: &mut Leader<'_>) {
         return;
     }
     let stuck: Vec<(NodeId, String)> = leader
-        .cluster
-        .draining()
-        .into_iter()
-        .filter(|id| !leader.cluster.members[id].load.is_stopping)
-        .filter_map(|id| {
+        .plan
+        .drains(leader.cluster)
+        .filter(|(id, it)| *it == Drain::Moving && !leader.cluster.members[id].load.is_stopping)
+        .filter_map(|(id, _)| {
             Some((
                 id.clone(),
                 blocked_reason(leader.migrations, &leader.cluster.held_slots(&id))?.to_owned(),

@@ -10,9 +10,8 @@ use super::limits::{
     BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET, MIGRATION_OVERDUE_MS,
     SLOTS_PER_HANDOVER_BATCH_MAX, slots_per_batch,
 };
-use crate::coordinator::planner::memory::overcommit;
 use crate::coordinator::state::{Cluster, Leader, Member, MigrationBatch, Reason, Route};
-use crate::message::{AttemptId, MigrationKind, MigrationOrder, ToNode};
+use crate::message::{AttemptId, ImportRoom, MigrationKind, MigrationOrder, ToNode};
 
 /// Starts as many batches as the limits of sources and targets allow.
 pub(crate) fn start_migrations(leader: &mut Leader<'_>, now_ms: u64) {
@@ -56,18 +55,29 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
             || leader.plan.placement.unplaced.contains(slot)
     };
     // A drain that may lack room must not fill the other nodes first, or move slots to the shares that they would have after it.
-    let is_held_back = |reason| {
-        (leader.timers.drain_check_ms.is_some() || leader.plan.is_drain_room_unknown)
-            && matches!(
-                reason,
-                Reason::Drain | Reason::Memory | Reason::LargeDatabase | Reason::Weight
-            )
+    let is_drain_undecided = leader.plan.is_drain_undecided(leader.cluster);
+    // A node that has returned gets its own copies first. Replicas that stand in for another node would take their memory.
+    let is_returning = |target: &NodeId| {
+        let mut waiting = leader.migrations.waiting.keys();
+        let mut batches = leader.migrations.under_way.values();
+        waiting.any(|(route, reason)| *reason == Reason::Return && route.target == *target)
+            || batches.any(|it| it.reason == Reason::Return && it.target.id == *target)
+    };
+    let is_held_back = |(route, reason): &(Route, Reason)| match reason {
+        Reason::Drain | Reason::Memory | Reason::LargeDatabase | Reason::Weight => {
+            is_drain_undecided
+        }
+        Reason::MissingReplica | Reason::Unhealthy => {
+            leader.plan.is_rebuild_delayed
+                && route.kind == MigrationKind::FullSync
+                && is_returning(&route.target)
+        }
+        Reason::Handover | Reason::Return | Reason::HotSlot => false,
     };
     let needs_room = |target, kind| {
         kind != MigrationKind::Switchover && leader.plan.placement.vacating.contains(target)
     };
-    let entries =
-        leader.migrations.waiting.iter().filter(|((_, reason), _)| !is_held_back(*reason));
+    let entries = leader.migrations.waiting.iter().filter(|(key, _)| !is_held_back(key));
     let (key @ (route, _), _) =
         entries.filter(|((route, _), _)| open(route)).min_by_key(|((route, reason), slots)| {
             let is_last = needs_room(&route.target, route.kind);
@@ -117,20 +127,26 @@ fn order_batch(
         return;
     };
     let Some(link) = source.link else { return };
-    let overcommit =
-        overcommit(leader.cluster, &leader.plan.placement, source, (kind, reason), &slots);
-    // A target whose fault is not known here yet should refuse: the next plan may have a better one.
-    let is_urgent = kind == MigrationKind::Move
-        && target.is_spill_unwritable()
-        && slots.iter().any(|slot| are_all_holders_stopping(leader.cluster, slot));
-    let is_delayed = leader.cluster.takes_only_free_memory(&target.node().id);
+    // A drain has to wait for these migrations, or competes with them for the same memory.
+    let is_for_drain = reason <= Reason::MissingReplica
+        && !leader.cluster.draining().is_empty()
+        && (leader.plan.placement.unplaced.is_empty() || source.load.is_stopping);
+    let moving = source.load.unevictable.large_slots.iter().filter(|it| slots.contains(it.slot));
+    let evictable_bytes = moving.map(|it| it.evictable_bytes).fold(0, u64::saturating_add);
+    let is_last_copy = || slots.iter().any(|slot| are_all_holders_stopping(leader.cluster, slot));
+    let stands_in = reason != Reason::Return && leader.cluster.is_rebuild_delayed();
     // No keys are evicted to replace a replica that is still in sync, because its connection may be back in a moment.
     let replaces_in_sync_replica = fallback_for.as_ref().is_some_and(|planned| {
         slots
             .iter()
             .any(|slot| leader.cluster.slots.get(slot).replicas.iter().any(|it| it.id == *planned))
     });
-    let may_evict = kind != MigrationKind::FullSync || !(is_delayed || replaces_in_sync_replica);
+    let room = match kind {
+        MigrationKind::Move if is_last_copy() => ImportRoom::Urgent,
+        MigrationKind::FullSync if stands_in || replaces_in_sync_replica => ImportRoom::Free,
+        _ if is_for_drain || reason == Reason::Return => ImportRoom::Whole,
+        _ => ImportRoom::Normal,
+    };
     leader.cluster.identity.attempts += 1;
     let attempt = AttemptId {
         generation: leader.cluster.identity.generation,
@@ -143,9 +159,8 @@ fn order_batch(
         kind,
         target: target.clone(),
         slots: slots.clone(),
-        overcommit,
-        is_urgent,
-        may_evict,
+        room,
+        evictable_bytes: if is_for_drain { evictable_bytes } else { 0 },
     });
     let batch = MigrationBatch {
         kind,

@@ -44,8 +44,7 @@ pub(super) struct Trimmer {
 
 impl Trimmer {
     pub(super) fn new(leader: &Leader<'_>) -> Self {
-        let lacks_room = leader.plan.drain_without_room(leader.cluster).is_some();
-        Self { may_drain_lack_room: lacks_room || leader.plan.is_drain_room_unknown }
+        Self { may_drain_lack_room: leader.plan.is_drain_undecided(leader.cluster) }
     }
 
     /// Returns `record` without its surplus replicas. If the slot may still need them, returns it unchanged, and

@@ -14,8 +14,10 @@ use crate::migration::FULL_SYNC_HEADROOM_SHARE;
 
 /// If possible, a tenth of a node's memory is left free, so that the node still takes writes.
 const HEADROOM_SHARE: u64 = 10;
-/// A drain may be planned to exceed a limit by 1/32: a node that answers OOM is just above its own.
+/// A node that has returned may be planned to exceed its limit by 1/32: a node that answers OOM is just above its own.
 const PLANNED_OVERCOMMIT_SHARE: u64 = 32;
+/// A node without headroom still takes 1/1024 of its limit in a drain, because even the slots of a cache have a few lasting keys.
+const NEGLIGIBLE_SHARE: u64 = 1024;
 /// Small slots that are redirected go to one node in runs of about this length, which keeps the ring short.
 const RUN_SLOTS: u64 = SLOT_COUNT.div_ceil(256) as u64;
 /// How often the wanted moves are tried, because one move can make room for another.
@@ -70,8 +72,8 @@ impl NodeBin<'_> {
 /// How a packing treats the missing copies.
 #[derive(Clone, Copy)]
 pub(super) struct PackingOptions {
-    /// During a drain: the most bytes that a draining node has been above its limit. A node of the same size can hold as much.
-    pub(super) drain_excess_bytes: Option<u64>,
+    /// Whether no node may lose its headroom. That holds for a drain which can be refused, so that all writes go on after it.
+    pub(super) keeps_headroom: bool,
     /// Whether nodes give copies away to make room.
     pub(super) may_displace: bool,
     /// Whether a copy goes to the fullest node on which it fits. That can succeed where spreading the copies has failed.
@@ -83,14 +85,12 @@ pub(super) struct PackingOptions {
 enum FillLevel {
     WithHeadroom,
     Full,
-    /// As far above the limit as a draining node is.
-    Overfull,
-    /// Like `Overfull`, and also on refusing nodes and poor targets.
+    /// Like `Full`, and also on refusing nodes and poor targets.
     LastResort,
 }
 
 impl FillLevel {
-    const ALL: [Self; 4] = [Self::WithHeadroom, Self::Full, Self::Overfull, Self::LastResort];
+    const ALL: [Self; 3] = [Self::WithHeadroom, Self::Full, Self::LastResort];
 }
 
 /// An assignment of copies to nodes.
@@ -103,6 +103,8 @@ pub(super) struct BinPacking<'a> {
     options: PackingOptions,
     /// By node: the bytes of its copies.
     used_bytes: Vec<u64>,
+    /// By node: the bytes of its copies before the packing.
+    present_bytes: Vec<u64>,
     /// By node: the bytes of its new copies, including the evictable keys of databases.
     arriving_bytes: Vec<u64>,
     /// By node: the index of the next item that the node tries to give away.
@@ -127,6 +129,7 @@ impl<'a> BinPacking<'a> {
             displaced: Vec::new(),
             bins,
             options,
+            present_bytes: used_bytes.clone(),
             used_bytes,
             arriving_bytes: vec![0; bins.len()],
             cursors: vec![0; bins.len()],
@@ -320,13 +323,13 @@ impl<'a> BinPacking<'a> {
 
     fn limit_bytes(&self, node: usize, level: FillLevel) -> u64 {
         let limit = self.bins[node].limit_bytes;
-        match (level, self.options.drain_excess_bytes) {
-            (FillLevel::WithHeadroom, _) => self.bins[node].limit_with_headroom(),
-            (_, None) => limit - limit / FULL_SYNC_HEADROOM_SHARE,
-            (FillLevel::Full, Some(_)) => limit + limit / PLANNED_OVERCOMMIT_SHARE,
-            (FillLevel::Overfull | FillLevel::LastResort, Some(excess_bytes)) => {
-                limit + limit / PLANNED_OVERCOMMIT_SHARE + excess_bytes.min(limit)
+        let with_headroom = self.bins[node].limit_with_headroom();
+        match (level, self.options.keeps_headroom) {
+            (FillLevel::LastResort, true) => {
+                with_headroom.max(self.present_bytes[node] + limit / NEGLIGIBLE_SHARE)
             }
+            (FillLevel::WithHeadroom, _) | (_, true) => with_headroom,
+            (_, false) => limit - limit / FULL_SYNC_HEADROOM_SHARE,
         }
     }
 }

@@ -6,16 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{NodeId, Slot, SlotSet};
+use annulet_ring::{NodeId, Slot};
 
 use super::bin_packing::{BinPacking, NodeBin, PackingOptions, SizedSlot};
 use super::facts::{Facts, Layout, Owners, with_owners};
-use crate::coordinator::state::{Cluster, Member, Placement, Reason};
-use crate::message::{MigrationKind, Overcommit, SlotSize};
-use crate::migration::FULL_SYNC_HEADROOM_SHARE;
+use crate::coordinator::state::{Cluster, Member, Placement};
+use crate::message::SlotSize;
 
-/// During a drain a target tolerates 1/8 above its limit: slots grow, and a copy may be laid out less tightly.
-const OVERCOMMIT_SHARE: u64 = 8;
 /// Reported sizes are cut to this many bytes, so that no sum over all slots overflows.
 pub(super) const BYTES_MAX: u64 = 1 << 48;
 
@@ -24,9 +21,8 @@ pub(super) const BYTES_MAX: u64 = 1 << 48;
 pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layout) -> Placement {
     let cluster = facts.cluster;
     let sizes = SlotSizes::of(cluster);
-    let excess_bytes = drain_excess_bytes(facts, &sizes);
-    let mut placement =
-        Placement { excess_bytes: excess_bytes.unwrap_or(0), ..Placement::default() };
+    let draining = cluster.draining();
+    let mut placement = Placement::default();
     let members: Vec<&Member> = cluster.members.values().filter(|it| it.has_share()).collect();
     let ids: Vec<&NodeId> = members.iter().map(|it| &it.node().id).collect();
     let bins: Vec<NodeBin<'_>> = members.iter().map(|it| node_bin(facts, it)).collect();
@@ -36,12 +32,12 @@ pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layo
     let total_bytes = sizes.total_bytes();
     let takes_all =
         |bin: &NodeBin<'_>| !bin.is_refusing && total_bytes <= bin.limit_with_headroom();
-    if total_bytes == 0 || excess_bytes.is_none() && bins.iter().all(takes_all) {
+    if total_bytes == 0 || draining.is_empty() && bins.iter().all(takes_all) {
         return placement;
     }
     let item = |slot| sized_slot(facts, &sizes, &ids, earlier, layout, slot);
     let options = PackingOptions {
-        drain_excess_bytes: excess_bytes,
+        keeps_headroom: draining.iter().any(|id| !cluster.members[id].load.is_stopping),
         // A short absence must move no slot between the other nodes.
         may_displace: !cluster.is_rebuild_delayed(),
         is_best_fit: false,
@@ -238,44 +234,6 @@ fn vacating_nodes(
     let vacating =
         givers.into_iter().filter(|&node| peak_bytes[node] > bins[node].limit_with_headroom());
     vacating.map(|node| ids[node].clone()).collect()
-}
-
-/// Returns the most bytes that a node has been above its limit during the present drains; `None` if no node drains.
-fn drain_excess_bytes(facts: &Facts<'_>, sizes: &SlotSizes<'_>) -> Option<u64> {
-    let excess = |id: NodeId| {
-        let bytes: u64 =
-            facts.cluster.held_slots(&id).iter().map(|slot| sizes.get(slot).bytes).sum();
-        bytes
-            .saturating_sub(limit_bytes(&facts.cluster.members[&id]))
-            .max(facts.previous.placement.excess_bytes)
-    };
-    facts.cluster.draining().into_iter().map(excess).max()
-}
-
-/// Returns how far a target may exceed its limit for `slots` of `source`. That is allowed in a drain that can succeed, or
-/// whose keys would be lost otherwise. A node that has returned may also use the headroom that a full sync normally leaves.
-pub(crate) fn overcommit(
-    cluster: &Cluster,
-    placement: &Placement,
-    source: &Member,
-    (kind, reason): (MigrationKind, Reason),
-    slots: &SlotSet,
-) -> Overcommit {
-    // The drain has to wait for these migrations, or competes with them for the same memory.
-    let is_needed = reason <= Reason::MissingReplica && !cluster.draining().is_empty();
-    if !is_needed || !placement.unplaced.is_empty() && !source.load.is_stopping {
-        return match (kind, reason) {
-            // The target adds 1/15 to its limit and then subtracts 1/16, so it may fill exactly its limit.
-            (MigrationKind::FullSync, Reason::Return) => {
-                Overcommit { divisor: FULL_SYNC_HEADROOM_SHARE - 1, ..Overcommit::default() }
-            }
-            _ => Overcommit::default(),
-        };
-    }
-    let large = source.load.unevictable.large_slots.iter();
-    let moving = large.filter(|size| slots.contains(size.slot));
-    let evictable_bytes = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
-    Overcommit { divisor: OVERCOMMIT_SHARE, excess_bytes: placement.excess_bytes, evictable_bytes }
 }
 
 /// Returns a member's room for unevictable keys, in bytes. One that has not reported it is expected to take anything.

@@ -215,6 +215,7 @@ pub(crate) fn nodes(cluster: &Cluster, now_ms: u64) -> Vec<NodeRow> {
         problem: member.health.problem(),
         is_demoted: member.demotion.is_some(),
         drain_error: member.drain_error.clone(),
+        drain_evicts_bytes: cluster.evicted_by_drain(&member.info.node.id),
         slots: cluster.slots.owned(&member.info.node.id),
         replica_slots: cluster.slots.replicated(&member.info.node.id),
         load: Load { databases: databases_of(&member.info.node.id), ..member.load.clone() },

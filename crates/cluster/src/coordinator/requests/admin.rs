@@ -5,7 +5,7 @@ use annulet_ring::NodeId;
 use super::refusals::RecentRefusals;
 use crate::coordinator::api::{AdminError, AdminReply, Effect, LinkId, RequestId};
 use crate::coordinator::leading::absence::end_absence;
-use crate::coordinator::leading::drain::{begin_drain, evicted_by_drain};
+use crate::coordinator::leading::drain::begin_drain;
 use crate::coordinator::leading::failover::forget;
 use crate::coordinator::leading::settings::change_settings;
 use crate::coordinator::recovery::empty_store::forget_during_rebuild;
@@ -39,7 +39,7 @@ pub(crate) fn drain_requested(
     let started = accept_drain(cluster, phase, id, stay);
     let link = cluster.members.get(id).and_then(|member| member.link);
     if let (Ok(true), Some(link)) = (&started, link) {
-        let evicts_bytes = evicted_by_drain(cluster, id);
+        let evicts_bytes = cluster.evicted_by_drain(id);
         cluster.send(link, ToNode::Leaving { refused: None, stay, evicts_bytes });
     }
     let answer = started.map(drop);
@@ -57,7 +57,7 @@ pub(crate) fn leave_requested(
     let refused = accept_drain(cluster, phase, id, stay).err().map(|error| error.to_string());
     let finished =
         cluster.members.get(id).is_some_and(|member| member.info.state == MemberState::Drained);
-    let evicts_bytes = if refused.is_none() { evicted_by_drain(cluster, id) } else { 0 };
+    let evicts_bytes = if refused.is_none() { cluster.evicted_by_drain(id) } else { 0 };
     cluster.send(link, ToNode::Leaving { refused, stay, evicts_bytes });
     if finished {
         cluster.send(link, ToNode::Drained);

@@ -8,7 +8,6 @@ use crate::coordinator::api::{
 };
 use crate::coordinator::leading::absence::inherit_absence;
 use crate::coordinator::leading::demotion::demote_if_flapping;
-use crate::coordinator::leading::drain::evicted_by_drain;
 use crate::coordinator::leading::failover::remove_predecessor;
 use crate::coordinator::leading::sharding::store_initial_modes;
 use crate::coordinator::members::clocks::check_clocks;
@@ -213,7 +212,7 @@ impl Registrar<'_> {
         match member.info.state {
             MemberState::Joining | MemberState::Active => {}
             MemberState::Draining => {
-                let evicts_bytes = evicted_by_drain(self.cluster, &node.id);
+                let evicts_bytes = self.cluster.evicted_by_drain(&node.id);
                 self.cluster.send(link, ToNode::Leaving { refused: None, stay, evicts_bytes });
             }
             MemberState::Drained => self.cluster.send(link, ToNode::Drained),

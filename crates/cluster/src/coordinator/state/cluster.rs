@@ -200,6 +200,18 @@ impl Cluster {
         sharing.filter(move |(_, member)| are_all_poor || !member.is_poor_target())
     }
 
+    /// Returns approximately how many bytes of keys are evicted if the slots and the replicas of a member move to the others in equal shares.
+    pub(crate) fn evicted_by_drain(&self, id: &NodeId) -> u64 {
+        let Some(Member { load, .. }) = self.members.get(id) else { return 0 };
+        let others = self.drain_targets().filter(|(other, _)| *other != id);
+        // A replica is not made again if every other node has a copy of its slot.
+        let has_new_replicas = others.clone().count() > self.policy().replicas;
+        let held = load.free_bytes.map_or(0, |it| load.unevictable.limit_bytes.saturating_sub(it));
+        let bytes = if has_new_replicas { held.max(load.used_bytes) } else { 0 };
+        let share = bytes / others.clone().count().max(1) as u64;
+        others.filter_map(|(_, it)| Some(share.saturating_sub(it.load.free_bytes?))).sum()
+    }
+
     /// Returns the absences of the nodes that have returned, and do not have all their copies yet.
     pub(crate) fn returned_nodes(&self) -> impl Iterator<Item = (&NodeId, &Absence)> {
         let returned = self.absences.iter().filter(|(id, _)| self.has_share(id));
@@ -222,8 +234,7 @@ impl Cluster {
         required <= Some(remaining) && self.draining().is_empty()
     }
 
-    /// Returns whether new replicas on a node may take only its free memory. A node that has returned gets only what it had before, so
-    /// it may evict keys for that.
+    /// Returns whether all new replicas on a node take only its free memory. A node that has returned may evict for its former copies.
     pub(crate) fn takes_only_free_memory(&self, id: &NodeId) -> bool {
         !self.absences.contains_key(id) && self.is_rebuild_delayed()
     }

@@ -66,15 +66,39 @@ impl Plan {
         self.replicas.as_ref().map_or(&[], |targets| &targets[slot])
     }
 
-    /// Returns a draining node for whose copies the plan has found no room, so that its drain will probably be cancelled. A node that
-    /// is stopping does not count: it would lose its keys, so it goes on trying.
-    pub(crate) fn drain_without_room(&self, cluster: &Cluster) -> Option<NodeId> {
-        let unplaced = &self.placement.unplaced;
-        let draining = if unplaced.is_empty() { Vec::new() } else { cluster.draining() };
-        draining.into_iter().find(|id| {
-            !cluster.members[id].load.is_stopping && cluster.held_slots(id).intersects(unplaced)
+    /// Returns the draining nodes with the states of their drains.
+    pub(crate) fn drains(&self, cluster: &Cluster) -> impl Iterator<Item = (NodeId, Drain)> {
+        cluster.draining().into_iter().map(|id| {
+            let (member, unplaced) = (&cluster.members[&id], &self.placement.unplaced);
+            let lacks_room =
+                || !unplaced.is_empty() && cluster.held_slots(&id).intersects(unplaced);
+            let drain = match member.empty_at_version {
+                Some(_) => Drain::Emptied,
+                None if self.is_drain_room_unknown => Drain::AwaitingSizes,
+                None if !member.load.is_stopping && lacks_room() => Drain::AwaitingRoom,
+                None => Drain::Moving,
+            };
+            (id, drain)
         })
     }
+
+    /// Returns whether a drain may still be refused. Nothing is moved or removed for it meanwhile, so a refusal costs no key and no replica.
+    pub(crate) fn is_drain_undecided(&self, cluster: &Cluster) -> bool {
+        self.drains(cluster).any(|(_, it)| matches!(it, Drain::AwaitingSizes | Drain::AwaitingRoom))
+    }
+}
+
+/// The state of a node's drain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Drain {
+    /// A member has not reported its memory yet.
+    AwaitingSizes,
+    /// The plan has found no room. The drain is cancelled unless newer sizes change that. A node that is stopping never waits here: it
+    /// would lose its keys, so it goes on trying.
+    AwaitingRoom,
+    Moving,
+    /// The node has no copy left, and leaves when the others know that.
+    Emptied,
 }
 
 /// What the memory of the nodes means for the migrations of a plan.
@@ -92,8 +116,6 @@ pub(crate) struct Placement {
     pub(crate) vacating: BTreeSet<NodeId>,
     /// Whether some copies go elsewhere than the weights say, or stay.
     pub(crate) is_limited: bool,
-    /// The most that a node has been above its limit during the present drains, in bytes.
-    pub(crate) excess_bytes: u64,
 }
 
 /// The optional moves that the planner is asked for.

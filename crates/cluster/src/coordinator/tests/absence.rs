@@ -17,8 +17,8 @@ impl TestCluster {
     /// Takes the migrations that were ordered since the last call: their targets, and whether these may evict.
     pub(super) fn take_orders(&mut self) -> BTreeSet<(String, bool)> {
         let order = |message| match message {
-            ToNode::Migrate(MigrationOrder { target, may_evict, .. }) => {
-                Some((target.id.to_string(), may_evict))
+            ToNode::Migrate(MigrationOrder { target, room, .. }) => {
+                Some((target.id.to_string(), room != crate::message::ImportRoom::Free))
             }
             _ => None,
         };

@@ -504,7 +504,7 @@ fn a_replica_that_its_owner_cannot_reach_is_replaced_before_it_is_removed() {
     world.cannot_reach("a", &["b"]);
     world.run(400);
     assert_eq!((world.shared("a", "b").len(), world.copies_min), (0, 2));
-    let may_evict = |it: &ToNode| matches!(it, ToNode::Migrate(order) if order.may_evict);
+    let may_evict = |it: &ToNode| matches!(it, ToNode::Migrate(order) if order.room != crate::message::ImportRoom::Free);
     assert!(!world.process("a").inbox.iter().any(may_evict));
 
     world.cannot_reach("a", &[]);

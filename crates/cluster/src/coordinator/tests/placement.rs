@@ -3,7 +3,7 @@
 mod large_databases;
 
 use super::*;
-use crate::message::{SlotSize, SpillStats, UnevictableMemory};
+use crate::message::{ImportRoom, SlotSize, SpillStats, UnevictableMemory};
 
 /// One percent of the memory limit of every node, in bytes.
 const PERCENT: u64 = 1 << 20;
@@ -96,7 +96,9 @@ impl SizedCluster {
     }
 
     fn answer(&mut self, name: &str, message: ToNode) {
-        let ToNode::Migrate(MigrationOrder { attempt, target, slots, overcommit, .. }) = message
+        let ToNode::Migrate(MigrationOrder {
+            attempt, target, slots, room, evictable_bytes, ..
+        }) = message
         else {
             return;
         };
@@ -106,11 +108,11 @@ impl SizedCluster {
         large.extend(arriving.map(|size| SlotSize { bytes: size.total_bytes(), ..*size }));
         let count = (self.world.coordinator.cluster.slots.owned(&target.id) + slots.len()) as u64;
         let bytes = large.iter().map(|size| size.bytes).sum::<u64>() + count * self.slot_bytes;
+        let limit = if room == ImportRoom::Urgent { 112 * PERCENT } else { 100 * PERCENT };
         let is_full = self.full.is_some_and(|name| self.world.node(name) == target);
         let answer = if self.unwritable.is_some_and(|name| self.world.node(name) == target) {
             ToNameNode::Abort { attempt, reason: "unwritable".to_owned(), cause: AbortCause::Other }
-        } else if !is_full && (is_empty || bytes <= 100 * PERCENT + overcommit.above(100 * PERCENT))
-        {
+        } else if !is_full && (is_empty || bytes <= limit + evictable_bytes) {
             ToNameNode::Commit { attempt, target, slots: self.world.process(name).at_epoch(&slots) }
         } else {
             self.refusals += 1;
@@ -134,18 +136,29 @@ fn spill_stats(is_unwritable: bool) -> Option<Box<SpillStats>> {
 
 #[test]
 fn a_drain_finds_the_placement_that_has_room() {
-    let cases: [(&str, &[&[u64]]); 7] = [
-        ("a node that answers OOM", &[&[101], &[]]),
-        ("a node far above its limit", &[&[140], &[]]),
+    let cases: [(&str, &[&[u64]]); 6] = [
+        ("a full node gets nothing that it has to keep", &[&[], &[99]]),
         ("the first node is full", &[&[60], &[80], &[]]),
         ("the second node is full", &[&[60], &[], &[80]]),
-        ("databases are spread", &[&[45, 45], &[45], &[45]]),
-        ("the largest must not take the most room", &[&[40, 30, 30], &[40], &[60]]),
+        ("databases are spread", &[&[44, 44], &[44], &[44]]),
+        ("the largest must not take the most room", &[&[35, 27, 27], &[35], &[54]]),
         ("another database has to make room", &[&[85], &[40], &[40]]),
     ];
     for (case, nodes) in cases {
         let mut cluster = SizedCluster::new(nodes);
         assert_eq!((cluster.drain(), cluster.refusals), (None, 0), "{case}");
+    }
+}
+
+#[test]
+fn a_drain_that_would_leave_a_node_without_room_for_writes_is_refused_unless_the_node_is_stopping()
+{
+    let nodes: &[&[u64]] = &[&[48], &[48]];
+    let mut cluster = SizedCluster::new(nodes);
+    assert_eq!(cluster.drain(), Some(MemberState::Active));
+    assert!(cluster.world.moved.iter().all(|&moves| moves == 0));
+    for nodes in [nodes, &[&[101], &[]]] {
+        assert_eq!(SizedCluster { is_stopping: true, ..SizedCluster::new(nodes) }.drain(), None);
     }
 }
 
@@ -251,7 +264,7 @@ fn a_move_is_urgent_only_if_the_replica_is_stopping_too() {
         world.drain("a", false).unwrap();
         world.let_go();
         let is_urgent = |message: &ToNode| {
-            matches!(message, ToNode::Migrate(MigrationOrder { is_urgent: true, .. }))
+            matches!(message, ToNode::Migrate(MigrationOrder { room: ImportRoom::Urgent, .. }))
         };
         assert_eq!(world.process("a").inbox.iter().any(is_urgent), is_replica_stopping);
     }

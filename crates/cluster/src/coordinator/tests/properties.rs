@@ -7,6 +7,7 @@ use proptest::test_runner::RngSeed;
 
 use super::random_events::{NAMES, RandomEvent, apply, happening};
 use super::*;
+use crate::message::ImportRoom;
 use crate::message::{DatabaseLoad, SlotSize, UnevictableMemory};
 
 const CASES: u32 = if cfg!(annulet_few_slots) { 300 } else { 4 };
@@ -163,15 +164,17 @@ impl RandomCluster {
                     ToNode::Migrate(order) if order.attempt == attempt => Some(order),
                     _ => None,
                 });
-            let MigrationOrder { kind, target, slots, overcommit, .. } = order.unwrap();
+            let MigrationOrder { kind, target, slots, room, .. } = order.unwrap();
             let limit = self.limit_bytes(&target.id);
-            let limit = limit + overcommit.above(limit);
+            let limit = if *room == ImportRoom::Urgent { 2 * limit } else { limit };
             let needed = self.used_bytes(&target.id)
                 + slots.iter().map(|it| self.slot_bytes(it)).sum::<u64>();
             let fits = match kind {
                 MigrationKind::Switchover => true,
-                MigrationKind::Move => needed <= limit,
-                MigrationKind::FullSync => needed <= limit - limit / 16,
+                MigrationKind::FullSync if *room != ImportRoom::Whole => {
+                    needed <= limit - limit / 16
+                }
+                MigrationKind::Move | MigrationKind::FullSync => needed <= limit,
             };
             let refusal = ToNameNode::Abort {
                 attempt,

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::super::{Addresses, MemberInfo, MemberState, MemberUpdate, Registration, SlotsConfig};
 use super::*;
-use crate::message::{MigrationKind, MigrationOrder, Overcommit};
+use crate::message::{ImportRoom, MigrationKind, MigrationOrder};
 use crate::policy::{ClusterPolicy, ReplicationMode};
 use crate::settings::Settings;
 
@@ -179,9 +179,8 @@ fn all_to_node() -> Vec<ToNode> {
             target: node("b:2", 5),
             slots: slots(&[1, 2, 3]),
             kind: MigrationKind::FullSync,
-            overcommit: Overcommit { divisor: 8, excess_bytes: 9, evictable_bytes: 10 },
-            is_urgent: true,
-            may_evict: true,
+            room: ImportRoom::Urgent,
+            evictable_bytes: 10,
         }),
         ToNode::Grant {
             sequence: 12,

@@ -67,6 +67,10 @@ impl ReplicaMemory {
         let state = &self.0[kind as usize];
         state.is_spill_unwritable.store(pressure.is_spill_unwritable, Relaxed);
         state.pending.store(pressure.encode(), Relaxed);
+        // A replica that is full and asks for no bytes makes room by itself, so writes wait for it under any policy.
+        if pressure.excess_bytes == 0 {
+            state.is_exhausted.store(false, Relaxed);
+        }
         state.is_full.store(pressure.is_full, Relaxed);
     }
 

@@ -15,7 +15,6 @@ pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
         return;
     }
     let mut stop = lifecycle.stop.subscribe();
-    let mut used_bytes = 0;
     while !*stop.borrow() {
         let is_awaited = spill.has_waiters.load(SeqCst);
         let mut has_worked = spill.select_batch(memory) > 0;
@@ -31,8 +30,8 @@ pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
             tokio::task::yield_now().await;
             continue;
         }
-        let is_idle = std::mem::replace(&mut used_bytes, memory.slots.keyspace().used_bytes())
-            == used_bytes
+        // The reclaimer wakes this thread while memory is short.
+        let is_idle = !memory.settings.initial.spill_eagerly
             && spill.lacks_candidates_below_bytes.load(Relaxed) == 0;
         tokio::select! {
             biased;

@@ -31,8 +31,6 @@ const COMMANDS_PAUSE_MAX: Duration = Duration::from_millis(50);
 const MIGRATION_PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 /// A node that is stopping waits this long for a script or a transaction, in milliseconds.
 const SHUTDOWN_GRACE_MS: u64 = 5_000;
-/// Time in which the temporary memory of a script is freed, in milliseconds.
-const FREEING_MS: u64 = 5_000;
 /// FUNCTION STATS shows this many words of a request, and this many bytes of each.
 const SHOWN_WORDS_MAX: usize = 128;
 const SHOWN_WORD_BYTES_MAX: usize = 1024;
@@ -49,8 +47,6 @@ pub(crate) struct BusySlots {
     pub(crate) unblock_threads: Arc<Semaphore>,
     /// Bytes by which running scripts and transactions have grown.
     pub(crate) uncommitted_bytes: AtomicU64,
-    /// Until when such memory may still be being freed, in boot milliseconds.
-    freeing_until_ms: AtomicU64,
     /// Whether slow scripts and transactions wait for the next owners of their slots: see [`Self::stop_for_shutdown`].
     pub(crate) defers_scripts: AtomicBool,
     /// The queues by slot; `None` is that of scripts without keys.
@@ -171,7 +167,6 @@ impl Default for BusySlots {
             checkout_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
             unblock_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
             uncommitted_bytes: AtomicU64::new(0),
-            freeing_until_ms: AtomicU64::new(0),
             defers_scripts: AtomicBool::new(false),
             queues: Mutex::default(),
             checkouts: Mutex::default(),
@@ -223,18 +218,6 @@ impl BusySlots {
             self.defers_scripts.store(true, Relaxed);
             calls.for_each(|it| _ = it.call.stop.set(StopReason::SlotLost));
         }
-    }
-
-    /// Subtracts the growth of a script or a transaction that has ended.
-    pub(crate) fn release_uncommitted(&self, bytes: usize) {
-        self.freeing_until_ms.store(clock::boot_millis() + FREEING_MS, Relaxed);
-        self.uncommitted_bytes.fetch_sub(bytes as u64, Relaxed);
-    }
-
-    /// Returns whether scripts hold or free much temporary memory, which looks like fragmentation for a moment.
-    pub(crate) fn has_temporary_memory(&self) -> bool {
-        self.uncommitted_bytes.load(Relaxed) > 0
-            || clock::boot_millis() < self.freeing_until_ms.load(Relaxed)
     }
 
     /// Returns whether the slot is busy. If so, its check-in will be a [change](super::LocalSlots::changes) of the node.

@@ -10,6 +10,10 @@ use parking_lot::Mutex;
 pub(crate) struct StaleReplicas(Mutex<BTreeMap<Epoch, SlotSet>>);
 
 impl StaleReplicas {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
     pub(crate) fn insert(&self, term: Epoch, slot: Slot) {
         self.0.lock().entry(term).or_default().insert(slot);
     }

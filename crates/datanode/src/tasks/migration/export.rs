@@ -1,7 +1,7 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
 use annulet_cluster::gate::Ticket;
-use annulet_cluster::message::{AttemptId, CopyVersion, MigrationKind, Overcommit, SlotsAtEpoch};
+use annulet_cluster::message::{AttemptId, CopyVersion, ImportRoom, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
@@ -137,12 +137,7 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Returns the frame that offers the slots to the target.
-    pub(super) fn learn(
-        &self,
-        overcommit: Overcommit,
-        is_urgent: bool,
-        may_evict: bool,
-    ) -> ImportOfferFrame {
+    pub(super) fn learn(&self, room: ImportRoom, evictable_bytes: u64) -> ImportOfferFrame {
         let capacity = ImportCapacity::of(&self.node.memory);
         let mut unevictable_bytes = 0;
         let offer = |&ExportedSlot { slot, epoch, .. }: &ExportedSlot| {
@@ -152,15 +147,10 @@ impl<'a> BatchExport<'a> {
         };
         let offers: Vec<SlotOffer> = self.slots.iter().map(offer).collect();
         let bytes: u64 = offers.iter().map(|offer| offer.bytes).sum();
-        ImportOfferFrame {
-            attempt: self.attempt,
-            overcommit,
-            kind: self.kind,
-            is_urgent,
-            // Keys that must not be evicted are worth more than those of a cache, so their replica does not wait for free memory.
-            may_evict: may_evict || unevictable_bytes > bytes / 2,
-            offers,
-        }
+        // Keys that must not be evicted are worth more than those of a cache, so their replica does not wait for free memory.
+        let is_lasting = room == ImportRoom::Free && unevictable_bytes > bytes / 2;
+        let room = if is_lasting { ImportRoom::Normal } else { room };
+        ImportOfferFrame { attempt: self.attempt, kind: self.kind, room, evictable_bytes, offers }
     }
 
     /// Notes the copies that the target has of the slots.

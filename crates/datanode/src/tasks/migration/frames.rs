@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_cluster::message::{AbortCause, AttemptId, CopyVersion, MigrationKind, Overcommit};
+use annulet_cluster::message::{AbortCause, AttemptId, CopyVersion, ImportRoom, MigrationKind};
 use annulet_cluster::migration::ImportReceipt;
 use annulet_resp::{Args, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
@@ -23,17 +23,14 @@ pub(super) struct SlotOffer {
     pub(super) bytes: u64,
 }
 
-/// `LEARN attempt overcommit kind urgent evict (epoch:slots sizes)...`
+/// `LEARN attempt kind room evictable (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
-    /// How far the target may exceed its memory limit.
-    pub(super) overcommit: Overcommit,
     pub(super) kind: MigrationKind,
-    /// Whether the target is to accept the slots although its spill file is unwritable.
-    pub(super) is_urgent: bool,
-    /// Whether the target may evict keys for the slots. Otherwise they must fit into its free memory.
-    pub(super) may_evict: bool,
+    pub(super) room: ImportRoom,
+    /// Bytes that come on top of the room.
+    pub(super) evictable_bytes: u64,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<SlotOffer>,
 }
@@ -43,14 +40,12 @@ const SIZE_BYTES: usize = 2 * size_of::<u64>();
 
 impl ImportOfferFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let Overcommit { divisor, excess_bytes, evictable_bytes } = self.overcommit;
         let mut args = vec![
             b"LEARN".to_vec(),
             self.attempt.to_string().into_bytes(),
-            format!("{divisor}:{excess_bytes}:{evictable_bytes}").into_bytes(),
             kind_word(self.kind).to_vec(),
-            u8::from(self.is_urgent).to_string().into_bytes(),
-            u8::from(self.may_evict).to_string().into_bytes(),
+            (self.room as u8).to_string().into_bytes(),
+            self.evictable_bytes.to_string().into_bytes(),
         ];
         for group in self.offers.chunk_by(|one, next| one.epoch == next.epoch) {
             let slots: SlotSet = group.iter().map(|offer| offer.slot).collect();
@@ -64,7 +59,7 @@ impl ImportOfferFrame {
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         let mut offers = Vec::new();
-        for at in (6..args.len()).step_by(2) {
+        for at in (5..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
             let epoch = Epoch(epoch.parse().ok()?);
             let slots = slots.parse::<SlotSet>().ok()?;
@@ -78,18 +73,11 @@ impl ImportOfferFrame {
                 offers.push(SlotOffer { slot, epoch, keys, bytes });
             }
         }
-        let mut numbers = args.get(2)?.splitn(3, |byte| *byte == b':').map(number);
-        let overcommit = Overcommit {
-            divisor: numbers.next()??,
-            excess_bytes: numbers.next()??,
-            evictable_bytes: numbers.next()??,
-        };
         let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
-        let kind = kinds.into_iter().find(|kind| args.get(3) == Some(kind_word(*kind)))?;
+        let kind = kinds.into_iter().find(|kind| args.get(2) == Some(kind_word(*kind)))?;
         let attempt = decode_attempt(args.get(1)?)?;
-        let is_urgent = args.get(4)? == b"1";
-        let may_evict = args.get(5)? == b"1";
-        Some(Self { attempt, overcommit, kind, is_urgent, may_evict, offers })
+        let room = *ImportRoom::ALL.get(number::<usize>(args.get(3)?)?)?;
+        Some(Self { attempt, kind, room, evictable_bytes: number(args.get(4)?)?, offers })
     }
 }
 

@@ -5,15 +5,14 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::message::{AbortCause, MigrationKind, Overcommit};
+use annulet_cluster::message::{AbortCause, ImportRoom, MigrationKind};
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
 use crate::memory::capacity::ImportCapacity;
-use crate::memory::spill;
+use crate::memory::{policy, spill};
 use crate::node::Node;
 use crate::reconfiguration::stale_replicas;
-use crate::state::memory_levels as levels;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
@@ -25,10 +24,9 @@ pub(super) struct MemoryReservation<'a> {
     source: Option<NodeRef>,
     slots: SlotSet,
     kind: MigrationKind,
-    /// How far the node may exceed its limit for this batch.
-    overcommit: Overcommit,
-    /// Whether the node may evict keys for this batch.
-    may_evict: bool,
+    pub(super) room: ImportRoom,
+    /// Bytes that come on top of the room.
+    evictable_bytes: u64,
     /// Bytes that were granted in all.
     granted_bytes: u64,
     /// The memory that the batch takes now.
@@ -50,8 +48,8 @@ impl<'a> MemoryReservation<'a> {
             source: known.and_then(|offer| view.owner(offer.slot)).cloned(),
             slots: learn.offers.iter().map(|offer| offer.slot).collect(),
             kind: learn.kind,
-            overcommit: learn.overcommit,
-            may_evict: learn.may_evict,
+            room: learn.room,
+            evictable_bytes: learn.evictable_bytes,
             granted_bytes: 0,
             memory_bytes: 0,
             relies_on_spilling: false,
@@ -73,12 +71,12 @@ impl<'a> MemoryReservation<'a> {
 
     fn capacity(&self) -> ImportCapacity<'a> {
         let capacity = ImportCapacity::of(&self.node.memory);
-        if self.may_evict { capacity } else { capacity.without_eviction() }
+        if self.room == ImportRoom::Free { capacity.without_eviction() } else { capacity }
     }
 
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
     pub(super) fn note_arrival(&mut self, slot: Slot, before: u64, after: u64) {
-        self.node.memory.note_import();
+        self.node.memory.has_imported.store(true, SeqCst);
         if !self.capacity().may_keep(slot) {
             return;
         }
@@ -125,7 +123,7 @@ impl<'a> MemoryReservation<'a> {
     /// waits for a node to return.
     fn stands_in_for_absent_node(&self) -> bool {
         let view = self.node.topology.view();
-        !self.may_evict
+        self.room == ImportRoom::Free
             && self.slots.iter().any(|slot| view.replicas(slot).len() < view.policy().replicas)
     }
 
@@ -135,14 +133,15 @@ impl<'a> MemoryReservation<'a> {
         let was_spilling = spill::is_active(&self.node.memory);
         let capacity = self.capacity();
         self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
-        let mut limit = capacity.limit_bytes_with(self.overcommit);
-        if self.kind == MigrationKind::FullSync {
+        let mut limit =
+            capacity.limit_bytes_with(self.room == ImportRoom::Urgent, self.evictable_bytes);
+        if self.kind == MigrationKind::FullSync && self.room != ImportRoom::Whole {
             // On a node that spills, `limit` includes the spill file, so the lower level would not keep any memory free.
             let relies_on_compression =
                 self.node.memory.compression.state.values() > 0 && !self.relies_on_spilling;
             limit = match relies_on_compression && self.stands_in_for_absent_node() {
-                true => levels::FULL_SYNC_WITHOUT_COMPRESSION.of(limit),
-                false => levels::FULL_SYNC.of(limit),
+                true => policy::RECLAIM.of(limit),
+                false => policy::SPILL.of(limit),
             };
         }
         // Counting the unevictable keys may lock every slot, which is needless while all keys together leave enough room.
@@ -170,7 +169,8 @@ impl<'a> MemoryReservation<'a> {
             granted = needed + spare.min(left);
             Some(reserved + granted)
         });
-        let keys = if self.may_evict { "keys that cannot be evicted" } else { "its keys" };
+        let keys =
+            if self.room == ImportRoom::Free { "its keys" } else { "keys that cannot be evicted" };
         outcome.map_err(|reserved| ImportRefusal {
             cause: AbortCause::TargetFull,
             reason: format!(

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    AbortCause, AttemptId, MigrationKind, MigrationOrder, Overcommit, SlotsAtEpoch, ToNameNode,
+    AbortCause, AttemptId, ImportRoom, MigrationKind, MigrationOrder, SlotsAtEpoch, ToNameNode,
 };
 use annulet_cluster::migration::{
     MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource, QUERY_INTERVAL_MS,
@@ -60,7 +60,7 @@ pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
 }
 
 async fn run(node: Arc<Node>, order: MigrationOrder) {
-    let MigrationOrder { attempt, kind, target, slots, overcommit, is_urgent, may_evict } = order;
+    let MigrationOrder { attempt, kind, target, slots, room, evictable_bytes } = order;
     if node.durability.replica.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
         let _ = node
@@ -90,9 +90,8 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
     let stream = MigrationStream {
         node: &node,
         target,
-        overcommit,
-        is_urgent,
-        may_evict,
+        room,
+        evictable_bytes,
         export,
         backpressure,
         socket: None,
@@ -306,12 +305,9 @@ enum MigrationStreamStep {
 struct MigrationStream<'a> {
     node: &'a Node,
     target: NodeRef,
-    /// See [`MigrationOrder::overcommit`].
-    overcommit: Overcommit,
-    /// See [`MigrationOrder::is_urgent`].
-    is_urgent: bool,
-    /// See [`MigrationOrder::may_evict`].
-    may_evict: bool,
+    room: ImportRoom,
+    /// See [`MigrationOrder::evictable_bytes`].
+    evictable_bytes: u64,
     export: BatchExport<'a>,
     backpressure: Backpressure<'a>,
     /// The connection; `None` before it is established and after it has broken.
@@ -455,9 +451,7 @@ impl MigrationStream<'_> {
             write_request(&mut socket.output, [b"SCRIPT", &script[..]]);
             sequence = cached.sequence;
         }
-        self.export
-            .learn(self.overcommit, self.is_urgent, self.may_evict)
-            .encode(&mut socket.output);
+        self.export.learn(self.room, self.evictable_bytes).encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {
                 sent.lock().insert(self.target.clone(), sequence);

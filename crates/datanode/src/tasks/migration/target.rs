@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind};
+use annulet_cluster::message::{AbortCause, AttemptId, ImportRoom, MigrationKind};
 use annulet_cluster::migration::{ImportReceipt, STALL_MS_MAX};
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
@@ -86,8 +86,6 @@ struct Importer<'a> {
 struct BatchImport<'a> {
     attempt: AttemptId,
     kind: MigrationKind,
-    /// See [`ImportOfferFrame::is_urgent`].
-    is_urgent: bool,
     /// For a switchover: the slots, which stay replicas until the commit.
     replicas: BTreeMap<Slot, SwitchoverSlot>,
     /// Slots without FIN, with the digest of their DATA so far.
@@ -220,7 +218,7 @@ impl Importer<'_> {
         if let Some(error) = self.node.durability.log().and_then(LogQueue::error) {
             return Err(ImportError::DiskFailed { reason: error }.into());
         }
-        if learn.kind != MigrationKind::Switchover && !learn.is_urgent {
+        if learn.kind != MigrationKind::Switchover && learn.room != ImportRoom::Urgent {
             check_spill_file(self.node)?;
         }
         let attempt = learn.attempt;
@@ -228,7 +226,6 @@ impl Importer<'_> {
         let batch = self.batch.insert(BatchImport {
             attempt,
             kind: learn.kind,
-            is_urgent: learn.is_urgent,
             replicas: BTreeMap::new(),
             open: BTreeMap::new(),
             sealed: Vec::new(),
@@ -307,7 +304,7 @@ impl Importer<'_> {
 
     /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
     fn evict_to_fit(&mut self) -> Result<(), ImportRefusal> {
-        if !self.batch.as_ref().is_some_and(|batch| batch.is_urgent) {
+        if !self.batch.as_ref().is_some_and(|batch| batch.reservation.room == ImportRoom::Urgent) {
             check_spill_file(self.node)?;
         }
         for db in DbKind::ALL.map(DbKind::first) {

@@ -42,9 +42,8 @@ fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet)
             kind,
             target,
             slots,
-            overcommit: Default::default(),
-            is_urgent: false,
-            may_evict: true,
+            room: Default::default(),
+            evictable_bytes: 0,
         },
     );
 }

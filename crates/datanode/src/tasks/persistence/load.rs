@@ -17,11 +17,9 @@ use parking_lot::Mutex;
 
 use super::error::{LoadOverflow, PersistenceError, RecordError};
 use crate::durability::persistence::Persistence;
-use crate::memory::{compression, spill};
+use crate::memory::{compression, defrag, policy, spill};
 use crate::node::Node;
 use crate::reconfiguration::{assignment, settings};
-use crate::state::memory_levels as levels;
-use crate::tasks::housekeeping;
 
 /// How often the progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -119,7 +117,7 @@ fn read(node: &Arc<Node>, persistence: &Persistence) -> Result<LogEnd, Persisten
 }
 
 /// The fragmentation that compression causes during a load. The background defragmentation is slower than a load, so the node would
-/// run out of memory, or evict keys as soon as it serves.
+/// run out of memory.
 #[derive(Default)]
 struct LoadFragmentation {
     /// The value of `Compression::freed_bytes` at the latest check.
@@ -130,17 +128,16 @@ struct LoadFragmentation {
 
 impl LoadFragmentation {
     /// Defragments all entries if that is due. The other threads of the load wait here meanwhile.
-    fn limit(&self, node: &Arc<Node>) {
+    fn limit(&self, node: &Node) {
         let freed_bytes = node.memory.compression.freed_bytes.load(Relaxed);
         if freed_bytes < self.checked_bytes.load(Relaxed) + MEMORY_CHECK_BYTES {
             return;
         }
         let mut left_bytes = self.left_bytes.lock();
-        if process::fragmentation_bytes()
-            > *left_bytes + levels::DEFRAG_WHILE_LOADING.of(node.memory.max())
+        if process::anonymous_bytes() > policy::AMPLE.of(process::memory_limit_bytes())
+            && process::fragmentation_bytes() > *left_bytes + policy::WASTE.of(node.memory.max())
         {
-            housekeeping::defrag(node);
-            process::release_free_memory();
+            defrag::run_pass(&node.slots, &node.stats);
             *left_bytes = process::fragmentation_bytes();
         }
         // This comes last, so that the other threads reach the lock during a defragmentation.
@@ -173,9 +170,7 @@ fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverfl
     }
     checked_bytes.store(used_bytes, Relaxed);
     let limit_bytes = process::memory_limit_bytes();
-    if used_bytes
-        > levels::REPLICAS_FULL.of(node.memory.max()).max(levels::SYSTEM_DEFAULT.of(limit_bytes))
-    {
+    if used_bytes > policy::OVERFULL.of(node.memory.max()).max(policy::AMPLE.of(limit_bytes)) {
         // Compression may have been turned off after the node had filled up. Nothing can be evicted yet, and a cache must not stop the start.
         node.memory.compression.state.set_enabled(true);
         // The policy may have become narrower too, as when a release changes the default. The end of the load applies it again.
@@ -183,7 +178,7 @@ fn check_memory(node: &Node, checked_bytes: &AtomicU64) -> Result<(), LoadOverfl
             node.memory.compression.state.set_evictable(DbKind::Sharded, EvictableKeys::All);
         }
     }
-    match process::anonymous_bytes() > levels::SYSTEM_EXHAUSTED.of(limit_bytes) {
+    match process::anonymous_bytes() > policy::SYSTEM_EXHAUSTED.of(limit_bytes) {
         true => Err(LoadOverflow::Memory { limit_mb: limit_bytes / 1_000_000 }),
         false => Ok(()),
     }

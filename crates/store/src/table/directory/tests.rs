@@ -106,7 +106,7 @@ struct Run<'a> {
     shown: BTreeMap<Vec<u8>, u32>,
     /// The most entries that one step of a scan may examine.
     examined_max: usize,
-    packed: usize,
+    packed: crate::DefragCursor,
 }
 
 impl Run<'_> {
@@ -149,7 +149,8 @@ impl Run<'_> {
             Step::Copy { bytes_max } => drop(self.copy(bytes_max)),
             Step::Walk { steps } => (0..steps).for_each(|_| self.scan()),
             Step::Pack { buckets_max } => {
-                self.packed = self.entries.defrag(self.packed, buckets_max).1.unwrap_or(0);
+                self.packed =
+                    self.entries.defrag(self.packed, buckets_max).next.unwrap_or_default();
             }
         }
         let model = &self.model;
@@ -278,7 +279,7 @@ proptest! {
             stayed: HashSet::new(),
             shown: BTreeMap::new(),
             examined_max: 64,
-            packed: 0,
+            packed: crate::DefragCursor::default(),
         };
         run.target.reserve_keys(announced);
         for step in &steps {

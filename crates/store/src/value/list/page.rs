@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::value::copy_on_write::moved;
 use crate::value::packed_strings::{
     self, InsertOrder, LENGTHS_BYTES_MAX, PackedSizes, PackedStrings,
 };
@@ -191,6 +192,12 @@ impl tree::Page for Page {
             }
             Page::Large(_) if range.is_empty() => {}
             Page::Large(_) => *self = Page::default(),
+        }
+    }
+
+    fn move_members(&mut self) {
+        if let Page::Large(member) = self {
+            *member = moved(member);
         }
     }
 }

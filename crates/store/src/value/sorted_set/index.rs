@@ -71,6 +71,11 @@ pub(super) struct ScoreIndex {
 struct Page(Vec<Row>);
 
 impl ScoreIndex {
+    /// See [`Tree::reallocate`].
+    pub(super) fn reallocate(&mut self, position: usize) -> Option<usize> {
+        self.rows.reallocate(position)
+    }
+
     pub(super) fn heap_bytes(&self) -> usize {
         self.rows.heap_bytes()
     }

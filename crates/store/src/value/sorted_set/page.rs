@@ -11,6 +11,7 @@ use super::rows::{Row, Rows};
 use super::score::{ColumnBuffer, ScoreColumn};
 use super::separator::Separator;
 use crate::primitives::cpu_cache::prefetch_all;
+use crate::value::copy_on_write::moved;
 use crate::value::packed_strings::{
     self, InsertOrder, LENGTHS_BYTES_MAX, PackedSizes, PackedStrings,
 };
@@ -218,6 +219,12 @@ impl tree::Page for Page {
             }
             Page::Large { .. } if range.is_empty() => {}
             Page::Large { .. } => *self = Page::default(),
+        }
+    }
+
+    fn move_members(&mut self) {
+        if let Page::Large { member, .. } = self {
+            *member = moved(member);
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::value::tree::{Page, Tree};
 
 /// The entries of a large stream in order. Positions count from 0.
 #[derive(Clone, Default)]
-pub(super) struct Entries(Tree<EntryPage>);
+pub(super) struct Entries(pub(super) Tree<EntryPage>);
 
 impl Entries {
     /// Makes a tree with a single page.

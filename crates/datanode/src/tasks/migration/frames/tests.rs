@@ -43,26 +43,25 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
     let learn = ImportOfferFrame {
         kind: Default::default(),
         attempt: ATTEMPT,
-        overcommit: Overcommit { divisor: 8, excess_bytes: 7, evictable_bytes: 6 },
-        is_urgent: true,
-        may_evict: false,
+        room: ImportRoom::Urgent,
+        evictable_bytes: 6,
         offers,
     };
     let frame = recorded("LEARN", |out| learn.encode(out));
     let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
     assert_recorded("kinds of LEARN", &kinds.map(kind_word).join(&b' '));
     assert_eq!(frame.as_args().len(), 6 + 2 * 3);
-    assert_eq!(frame.as_args().at(6), b"4:1-2,9");
+    assert_eq!(frame.as_args().at(5), b"4:1-2,9");
     assert_eq!(ImportOfferFrame::decode(frame.as_args()), Some(learn));
     for garbled in [&["4:1"][..], &["4:1", "15-bytes-no-more"], &["4:17000", ""], &["x:1", ""]] {
-        let front = ["LEARN", "3.17", "0:0:0", "move", "0", "1"].into_iter();
+        let front = ["LEARN", "3.17", "move", "1", "0"].into_iter();
         let frame: OwnedArgs = front.chain(garbled.iter().copied()).collect();
         let decoded = ImportOfferFrame::decode(frame.as_args());
         assert!(decoded.is_none() || garbled[1].len() == 16, "{garbled:?}");
     }
-    for overcommit in ["0", "8:0", "8:0:", "-1:0:0", "8:0:0:0"] {
-        let frame = OwnedArgs::from_iter(["LEARN", "3.17", overcommit, "move", "0", "1"]);
-        assert_eq!(ImportOfferFrame::decode(frame.as_args()), None, "{overcommit}");
+    for room in ["", "4", "-1"] {
+        let frame = OwnedArgs::from_iter(["LEARN", "3.17", "move", room, "0"]);
+        assert_eq!(ImportOfferFrame::decode(frame.as_args()), None, "{room}");
     }
 }
 

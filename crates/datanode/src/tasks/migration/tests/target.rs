@@ -1,6 +1,6 @@
 //! Tests of a target whose source is played by the test.
 
-use annulet_cluster::message::{MigrationKind, Overcommit};
+use annulet_cluster::message::{ImportRoom, MigrationKind};
 
 use super::*;
 use crate::tasks::migration::reservation::MemoryReservation;
@@ -24,9 +24,8 @@ impl FakePeer {
         ImportOfferFrame {
             kind: Default::default(),
             attempt,
-            overcommit: Default::default(),
-            is_urgent: false,
-            may_evict: true,
+            room: Default::default(),
+            evictable_bytes: 0,
             offers,
         }
         .encode(&mut self.0.output);
@@ -283,18 +282,18 @@ async fn a_full_sync_that_may_not_evict_has_to_fit_beside_the_keys_of_a_cache() 
 }
 
 #[tokio::test]
-async fn the_overcommit_of_a_drain_follows_from_the_limit_of_the_target() {
+async fn the_room_for_an_import_follows_from_the_limit_of_the_target() {
     let maxmemory = "32mb".to_owned();
     let maxmemory_policy = "noeviction".to_owned();
     let node = Member::serving(1, Config { maxmemory, maxmemory_policy, ..Config::default() }).node;
-    let fits = |mebibytes, excess_bytes, evictable_bytes| {
-        let overcommit = Overcommit { divisor: 8, excess_bytes, evictable_bytes };
-        let learn = ImportOfferFrame { overcommit, ..learn_frame(MigrationKind::Move, mebibytes) };
-        MemoryReservation::new(&node, &learn).is_ok()
+    let fits = |mebibytes, room, evictable_bytes| {
+        let learn = learn_frame(MigrationKind::FullSync, mebibytes);
+        MemoryReservation::new(&node, &ImportOfferFrame { room, evictable_bytes, ..learn }).is_ok()
     };
-    assert!(fits(35, 0, 0) && !fits(37, 0, 0));
-    assert!(fits(37, 2 << 20, 0) && fits(37, 0, 2 << 20));
-    assert!(fits(67, 500 << 20, 0) && !fits(69, 500 << 20, 0), "the excess counts up to the limit");
+    assert!(fits(29, ImportRoom::Normal, 0) && !fits(31, ImportRoom::Normal, 0));
+    assert!(fits(31, ImportRoom::Whole, 0) && !fits(33, ImportRoom::Whole, 0));
+    assert!(fits(33, ImportRoom::Whole, 2 << 20));
+    assert!(fits(59, ImportRoom::Urgent, 0) && !fits(65, ImportRoom::Urgent, 0));
 }
 
 /// Returns whether a node can reserve the memory for a slot of this size.
@@ -304,7 +303,8 @@ fn has_room(
     mebibytes: u64,
     may_evict: bool,
 ) -> bool {
-    let learn = ImportOfferFrame { may_evict, ..learn_frame(kind, mebibytes) };
+    let room = if may_evict { ImportRoom::Normal } else { ImportRoom::Free };
+    let learn = ImportOfferFrame { room, ..learn_frame(kind, mebibytes) };
     MemoryReservation::new(node, &learn).is_ok()
 }
 
@@ -313,10 +313,9 @@ fn learn_frame(kind: MigrationKind, mebibytes: u64) -> ImportOfferFrame {
     let offer = SlotOffer { slot: Slot::LAST, epoch: Epoch(1), keys: 1, bytes: mebibytes << 20 };
     ImportOfferFrame {
         attempt: AttemptId { generation: annulet_ring::Generation(1), number: 1 },
-        overcommit: Default::default(),
+        room: Default::default(),
         kind,
-        is_urgent: false,
-        may_evict: true,
+        evictable_bytes: 0,
         offers: vec![offer],
     }
 }
