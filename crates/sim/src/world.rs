@@ -307,6 +307,18 @@ pub(crate) fn node_host(index: usize) -> u32 {
     NODE_HOST_FIRST + index as u32
 }
 
+/// Fills a machine of 256 MiB with holes every 700 ms, so that writes have to wait for a defragmentation.
+async fn fragment(host: u32) {
+    use annulet_net::sim::machine::{self, Machine};
+    loop {
+        machine::set(
+            host,
+            Machine { bytes: 256 << 20, movable_bytes: 240 << 20, lasting_bytes: 0 },
+        );
+        tokio::time::sleep(Duration::from_millis(700)).await;
+    }
+}
+
 pub(crate) fn secret() -> Secret {
     Secret::new(SECRET).expect("the secret is long enough")
 }
@@ -383,13 +395,16 @@ async fn serve(
         config.unsharded_maxmemory_policy = "allkeys-lru".to_owned();
     }
     config.zone = world.zones.get(index).cloned();
-    if let Some(MemoryPlan { limits, policy }) =
+    if let Some(MemoryPlan { limits, policy, is_fragmented }) =
         world.memory.filter(|_| !world.has_more_memory.get())
     {
         config.maxmemory = limits[index].to_string();
         config.maxmemory_policy = policy.to_owned();
         // The values that fill the nodes shrink to almost nothing, so a node that compresses begins to evict much later.
         config.compression = world.seed.is_multiple_of(2);
+        if is_fragmented {
+            tokio::task::spawn_local(fragment(node_host(index)));
+        }
     }
     if world.has_near_cache {
         config.near_cache_size = 1 << 20;

@@ -303,11 +303,7 @@ fn make_room(
     let fits = match spill::room_for_write(&node.memory) {
         SpillRoom::Available => true,
         SpillRoom::Pending if node.memory.is_below_limit(call.db, Some(call.args)) => true,
-        SpillRoom::Pending
-            if invocation.readmission.is_some_and(|it| it.is_valid(&node.memory)) =>
-        {
-            true
-        }
+        SpillRoom::Pending if invocation.is_readmitted && spill::may_readmit(&node.memory) => true,
         SpillRoom::Pending if spill::take_write_credit(&node.memory, call.args) => true,
         SpillRoom::Pending => return Err(stalled(Stall::Spill)),
         SpillRoom::Exhausted => node.memory.evict_to_fit(call.db, Some(call.args)),

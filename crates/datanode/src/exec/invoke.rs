@@ -10,7 +10,7 @@ use super::call::{Call, NotRun};
 use super::oom_advice::OomAdvice;
 use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
-use crate::memory::spill::{self, Readmission};
+use crate::memory::spill;
 use crate::node::Node;
 use crate::pubsub::broker::Publication;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
@@ -27,8 +27,8 @@ pub(super) struct Invocation<'n> {
     pub(super) is_out_of_memory: bool,
     /// Whether the command has to wait if it declares that it will copy much.
     pub(super) lacks_reply_room: bool,
-    /// Set if the command needs no write credit for this attempt.
-    pub(super) readmission: Option<Readmission>,
+    /// Whether the command needs no write credit for this attempt.
+    pub(super) is_readmitted: bool,
     /// Set on an offload thread, where a command may take any time.
     pub(super) offloaded: Option<&'n OffloadedCall>,
     /// Whether the command has sealed a change record itself.
@@ -63,7 +63,7 @@ impl<'n> Invocation<'n> {
             node,
             is_out_of_memory: false,
             lacks_reply_room: false,
-            readmission: None,
+            is_readmitted: false,
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),

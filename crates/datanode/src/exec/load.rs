@@ -13,7 +13,7 @@ use super::call::{NotRun, OwnedCall};
 use super::invoke::Invocation;
 use super::run::run_any;
 use crate::gated::Gated;
-use crate::memory::spill::{self, Readmission};
+use crate::memory::spill;
 use crate::node::Node;
 use crate::state::stall::Stall;
 use crate::state::stats::{CauseKind, Completion};
@@ -31,7 +31,6 @@ pub(super) struct PinnedValues<'n> {
     values: Vec<SpilledValue>,
     pins: Vec<ValuePin>,
     permit: Option<SemaphorePermit<'n>>,
-    pub(super) readmission: Readmission,
 }
 
 impl<'n> PinnedValues<'n> {
@@ -70,8 +69,6 @@ impl<'n> PinnedValues<'n> {
             node.stats.delays.during(CauseKind::Memory, spill::until_room(&node.memory)).await;
         }
         if !self.values.is_empty() {
-            self.readmission.pinned_bytes =
-                if needs_room { spill::pinned_bytes(&node.memory) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
             let pins = spill::pin(&node.memory, self.values.clone());
             self.pins = node.stats.delays.during(CauseKind::Disk, pins).await;
@@ -124,8 +121,7 @@ pub(super) async fn run<'n>(
             return Err(NotRun::Stalled(Stall::Spill));
         }
         let mut reply = BytesMut::new();
-        let mut invocation = Invocation::new(node);
-        invocation.readmission = Some(pinned.readmission);
+        let mut invocation = Invocation { is_readmitted: true, ..Invocation::new(node) };
         let result = run_any(
             &mut invocation,
             &call.call(),

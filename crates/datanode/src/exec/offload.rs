@@ -80,15 +80,17 @@ pub(crate) async fn run(
     let shared_node = Arc::clone(node);
     let deadline = deadline();
     let mut changes = node.slots.changes();
-    let readmission = Some(pinned.readmission);
     task::blocking(move || {
         let node = &*shared_node;
         let mut out = BytesMut::new();
         let reply = &mut Reply::new(&mut out, call.head.version);
         let call = call.call();
         let offloaded = Arc::new(OffloadedCall::new(Some(call.db)));
-        let mut invocation =
-            Invocation { offloaded: Some(&offloaded), readmission, ..Invocation::new(node) };
+        let mut invocation = Invocation {
+            offloaded: Some(&offloaded),
+            is_readmitted: true,
+            ..Invocation::new(node)
+        };
         let admitted = admit(&mut invocation, &call, &slots, |locked| {
             // Checked under the locks, so that a later command of the sender cannot have run before.
             if sender.is_closed() || clock::boot_millis() >= deadline {

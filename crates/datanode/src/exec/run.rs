@@ -12,7 +12,6 @@ use super::call::{Call, NotRun};
 use super::recall;
 use crate::exec::invoke::Invocation;
 use crate::gated::Executed;
-use crate::memory::spill::Readmission;
 use crate::node::Node;
 use crate::state::lock_time::measured;
 use crate::state::stall::Stall;
@@ -140,8 +139,7 @@ pub(super) fn replay(
     out: &mut BytesMut,
 ) -> Result<Option<Executed>, NotRun> {
     // The lookup must not use up the write credit that the command needs to run.
-    let mut invocation =
-        Invocation { readmission: Some(Readmission::default()), ..Invocation::new(node) };
+    let mut invocation = Invocation { is_readmitted: true, ..Invocation::new(node) };
     // Like a blocked client it is not refused: `-OOM` or `-BUSY` would say that it did not run.
     let admitted = admit(&mut invocation, &Call { is_blocked: true, ..*call }, slots, |locked| {
         locked.replay(call)

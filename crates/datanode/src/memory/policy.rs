@@ -202,7 +202,11 @@ impl Facts {
 
     /// Returns whether holes fill the machine. They cost at most half of the keys, because they may lie in other memory.
     fn may_lower_limit(&self) -> bool {
-        self.machine.is_full() && self.is_fragmented(WASTE) && self.usage.max > self.goal / 2
+        self.machine.is_full() && self.is_fragmented(WASTE) && self.usage.max > self.limit_min()
+    }
+
+    fn limit_min(&self) -> u64 {
+        (self.goal / 2).max(USABLE_BYTES_MIN)
     }
 
     /// Returns the limit for the next round.
@@ -213,7 +217,7 @@ impl Facts {
             return self.falling_limit().min(system_limit).max(goal);
         }
         if self.has_urgent_defrag_ended && self.may_lower_limit() {
-            return EVICTION.of(usage.bytes().min(usage.max)).max(goal / 2);
+            return EVICTION.of(usage.bytes().min(usage.max)).max(self.limit_min());
         }
         // The margin keeps the machine from being full again at once.
         let room = system_limit.saturating_sub(machine.resident_bytes + RESERVE.of(goal));

@@ -12,7 +12,7 @@
 //! | 31/32, the high watermark | large writes, migrations, loads and the records of replicas wait, and reads leave their values on disk |
 //! | 32/32 | all writes that need memory wait |
 //! | 33/32 | a spilled batch no longer admits waiting work |
-//! | 33/32 and the values being loaded | [readmitted](Readmission) writes wait |
+//! | 36/32 | [readmitted](may_readmit) writes wait |
 //!
 //! To prevent starvation, each batch that ends below 33/32 admits the loads, replicas and migrations that wait, and grants writes a
 //! [credit](WriteCredit).
@@ -406,21 +406,10 @@ pub(crate) fn pin_permits(memory: &Memory, bytes: u64) -> u32 {
     (bytes.min(limit / 4 * 3) * u64::from(PIN_PERMITS) / limit) as u32
 }
 
-/// Lets a write that was admitted, and then had to be offloaded, go on without room. Otherwise it would pay for credit and read its
-/// values again and again.
-#[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Readmission {
-    /// What all commands had pinned when the write got room for its values. Their loads may have moved that into the keyspace since.
-    pub(crate) pinned_bytes: u64,
-}
-
-impl Readmission {
-    /// Returns whether memory is still low enough for the write.
-    pub(crate) fn is_valid(self, memory: &Memory) -> bool {
-        let max = memory.max();
-        let overdraft = policy::OVERFULL.margin(max) + self.pinned_bytes;
-        memory.slots.keyspace().used_bytes() <= max.saturating_add(overdraft)
-    }
+/// Returns whether a write that was admitted, and then had to be offloaded, may go on without room. Otherwise it would pay for credit
+/// and read its values again and again.
+pub(crate) fn may_readmit(memory: &Memory) -> bool {
+    !memory.is_above(policy::OVERDRAFT)
 }
 
 fn room(memory: &Memory) -> SpillRoom {

@@ -29,7 +29,7 @@ use self::deferred_replies::{DeferredReplies, fills_link, finish_later};
 use self::parked_answers::ParkedAnswers;
 use self::parsed::{FrameCommands, ParsedCommands, resolve};
 use super::link::wire::dedup::decode_id;
-use super::link::wire::forward::{Decoded, ForwardRequest, ForwardStatus, ResultWriter};
+use super::link::wire::forward::{Decoded, ForwardRequest, ForwardResult, ResultWriter};
 use super::link::wire::parse_request;
 use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
@@ -408,8 +408,13 @@ impl FrameHeader {
         let mut header = BytesMut::new();
         let mut report = BytesMut::new();
         call.append_to(&mut report);
-        let status = ForwardStatus::ReplyWithReport { length: reply.len() + report.len() };
-        ResultWriter::begin(&mut header, self.id, self.count).set(&mut header, index, status);
+        let length = reply.len() + report.len();
+        ResultWriter::begin(&mut header, self.id, self.count).set_reply(
+            &mut header,
+            index,
+            length,
+            true,
+        );
         [header, reply, report].map(BytesMut::freeze).into()
     }
 
@@ -439,7 +444,7 @@ impl FrameHeader {
     pub(crate) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
         let results = ResultWriter::begin(out, self.id, self.count);
         for &(index, stall) in &pending.indices {
-            results.set(out, index, stall.map_or(ForwardStatus::NotOwner, ForwardStatus::Stalled));
+            results.set(out, index, stall.map_or(ForwardResult::NotOwner, ForwardResult::Stalled));
         }
     }
 
@@ -558,13 +563,13 @@ impl FrameHeader {
                 DeferReason::Unavailable(_) | DeferReason::NeedsOffload => {
                     pending.push(index, &commands.requests[request.bytes.clone()], reason);
                 }
-                DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
-                DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
-                DeferReason::Full => results.set(out, index, ForwardStatus::Again),
+                DeferReason::NotOwner => results.set(out, index, ForwardResult::NotOwner),
+                DeferReason::Overloaded => results.set(out, index, ForwardResult::Overloaded),
+                DeferReason::Full => results.set(out, index, ForwardResult::Again),
             }
         }
         // The slots of a malformed request are not known, so that no later one may run.
-        indices.for_each(|index| results.set(out, index, ForwardStatus::Malformed));
+        indices.for_each(|index| results.set(out, index, ForwardResult::Malformed));
         debug_assert!(
             pending.indices.is_sorted_by_key(|(index, _)| *index),
             "the waiting commands are out of order"

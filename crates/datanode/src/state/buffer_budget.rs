@@ -76,62 +76,32 @@ enum LimitScope {
     Link,
 }
 
-/// How the limit of a class follows from the budget.
-struct ClassRule {
-    /// The share of the budget.
-    percent: u64,
-    scope: LimitScope,
-    /// The lowest limit, in MiB. It keeps the buffer useful in a small container or a large cluster.
-    floor_mib: u64,
-    /// The highest limit, in MiB. A larger buffer would make nothing faster.
-    ceiling_mib: u64,
-}
+/// How the limits follow from the budget, in the order of the classes. Each has its percentage of the budget, its scope, and its lowest
+/// and highest limit in MiB. The lowest keeps a buffer useful in a small container, and above the highest nothing would be faster.
+const RULES: [(BufferClass, u64, LimitScope, u64, u64); 14] = [
+    (BufferClass::Clients, 30, LimitScope::Node, 4, 1024),
+    (BufferClass::ProtectedReplies, 20, LimitScope::Node, 5, 4096),
+    (BufferClass::WaitingCommands, 4, LimitScope::Node, 1, 64),
+    (BufferClass::LazyFree, 2, LimitScope::Node, 1, 64),
+    // A quarter of the floor is what workers may write without waking the log writer.
+    (BufferClass::UnsyncedLog, 6, LimitScope::Node, 4, 32),
+    (BufferClass::ReplicationBacklog, 6, LimitScope::Peer, 1, 16),
+    // The floor is above the longest reply that is recorded.
+    (BufferClass::Deduplication, 3, LimitScope::Node, 2, 32),
+    // The floor is above the messages that may wait for an unresponsive replica.
+    (BufferClass::HeldMessages, 3, LimitScope::Node, 2, 32),
+    (BufferClass::PeerMessages, 2, LimitScope::Peer, 1, 2),
+    (BufferClass::PeerRequests, 5, LimitScope::Link, 2, 64),
+    (BufferClass::PeerAnswers, 5, LimitScope::Link, 1, 32),
+    (BufferClass::PinnedValues, 5, LimitScope::Node, 1, 64),
+    (BufferClass::ExportBacklog, 5, LimitScope::Node, 1, 16),
+    (BufferClass::ResyncBacklog, 4, LimitScope::Node, 1, 1024),
+];
 
 impl BufferClass {
-    const ALL: [Self; 14] = [
-        Self::Clients,
-        Self::ProtectedReplies,
-        Self::WaitingCommands,
-        Self::LazyFree,
-        Self::UnsyncedLog,
-        Self::ReplicationBacklog,
-        Self::Deduplication,
-        Self::HeldMessages,
-        Self::PeerMessages,
-        Self::PeerRequests,
-        Self::PeerAnswers,
-        Self::PinnedValues,
-        Self::ExportBacklog,
-        Self::ResyncBacklog,
-    ];
-
-    const fn rule(self) -> ClassRule {
-        use LimitScope::{Link, Node, Peer};
-        let (percent, scope, floor_mib, ceiling_mib) = match self {
-            Self::Clients => (30, Node, 4, 1024),
-            Self::ProtectedReplies => (20, Node, 5, 4096),
-            Self::WaitingCommands => (4, Node, 1, 64),
-            Self::LazyFree => (2, Node, 1, 64),
-            // A quarter of the floor is what workers may write without waking the log writer.
-            Self::UnsyncedLog => (6, Node, 4, 32),
-            Self::ReplicationBacklog => (6, Peer, 1, 16),
-            // The floor is above the longest reply that is recorded.
-            Self::Deduplication => (3, Node, 2, 32),
-            // The floor is above the messages that may wait for an unresponsive replica.
-            Self::HeldMessages => (3, Node, 2, 32),
-            Self::PeerMessages => (2, Peer, 1, 2),
-            Self::PeerRequests => (5, Link, 2, 64),
-            Self::PeerAnswers => (5, Link, 1, 32),
-            Self::PinnedValues => (5, Node, 1, 64),
-            Self::ExportBacklog => (5, Node, 1, 16),
-            Self::ResyncBacklog => (4, Node, 1, 1024),
-        };
-        ClassRule { percent, scope, floor_mib, ceiling_mib }
-    }
-
     /// Returns the highest limit that the class can have, in bytes.
     pub(crate) const fn ceiling_bytes(self) -> u64 {
-        self.rule().ceiling_mib * MIB
+        RULES[self as usize].4 * MIB
     }
 }
 
@@ -196,14 +166,15 @@ impl BudgetInputs {
     }
 
     fn limit(self, class: BufferClass) -> u64 {
-        let rule = class.rule();
-        let buffers = match rule.scope {
+        let (listed, percent, scope, floor_mib, _) = RULES[class as usize];
+        debug_assert_eq!(listed, class);
+        let buffers = match scope {
             LimitScope::Node => 1,
             LimitScope::Peer => self.peers,
             LimitScope::Link => self.peers * self.workers,
         };
-        let share = (self.bytes() / 100 * rule.percent / buffers.max(1))
-            .clamp(rule.floor_mib * MIB, class.ceiling_bytes());
+        let share = (self.bytes() / 100 * percent / buffers.max(1))
+            .clamp(floor_mib * MIB, class.ceiling_bytes());
         match class {
             BufferClass::Clients if self.maxmemory_clients > 0 => self.maxmemory_clients,
             BufferClass::Clients if self.maxmemory > 0 => {
@@ -225,7 +196,7 @@ pub(crate) struct BufferBudget {
     request_bytes_max: AtomicU64,
     protected_bytes_max: AtomicU64,
     /// The limits in bytes, by [`BufferClass`].
-    limits: [AtomicU64; BufferClass::ALL.len()],
+    limits: [AtomicU64; RULES.len()],
 }
 
 impl Default for BufferBudget {
@@ -240,7 +211,7 @@ impl BufferBudget {
             bytes: AtomicU64::new(inputs.bytes()),
             request_bytes_max: AtomicU64::new(inputs.request_bytes_max()),
             protected_bytes_max: AtomicU64::new(inputs.protected_bytes_max()),
-            limits: BufferClass::ALL.map(|class| AtomicU64::new(inputs.limit(class))),
+            limits: RULES.map(|(class, ..)| AtomicU64::new(inputs.limit(class))),
         }
     }
 
@@ -251,7 +222,7 @@ impl BufferBudget {
         self.request_bytes_max.store(inputs.request_bytes_max(), Relaxed);
         self.protected_bytes_max.store(inputs.protected_bytes_max(), Relaxed);
         let mut has_risen = false;
-        for class in BufferClass::ALL {
+        for (class, ..) in RULES {
             let limit = inputs.limit(class);
             has_risen |= self.limits[class as usize].swap(limit, Relaxed) < limit;
         }
@@ -311,13 +282,13 @@ mod tests {
     }
 
     fn limits(inputs: BudgetInputs) -> [u64; 14] {
-        BufferClass::ALL.map(|class| inputs.limit(class))
+        RULES.map(|rule| rule.0).map(|class| inputs.limit(class))
     }
 
     #[test]
     fn the_shares_of_all_classes_are_the_whole_budget() {
-        assert_eq!(BufferClass::ALL.iter().map(|class| class.rule().percent).sum::<u64>(), 100);
-        for (index, class) in BufferClass::ALL.into_iter().enumerate() {
+        assert_eq!(RULES.iter().map(|rule| rule.1).sum::<u64>(), 100);
+        for (index, class) in RULES.map(|rule| rule.0).into_iter().enumerate() {
             assert_eq!(class as usize, index, "{class:?} is the index of its limit");
         }
     }
@@ -347,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_large_machine_has_the_ceilings() {
-        let ceilings = BufferClass::ALL.map(BufferClass::ceiling_bytes);
+        let ceilings = RULES.map(|rule| rule.0).map(BufferClass::ceiling_bytes);
         for node_bytes in [LARGE_MACHINE, u64::MAX] {
             for maxmemory in [0, LARGE_MACHINE / 2] {
                 assert_eq!(limits(inputs(node_bytes, maxmemory, maxmemory)), ceilings);

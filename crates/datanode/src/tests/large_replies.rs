@@ -43,9 +43,16 @@ fn bulk(text: &str) -> String {
 
 /// Reads the `LARGE` message of a request, and returns the bytes that it announces.
 async fn announced_bytes(link: &mut Wire, id: u64, index: u32) -> usize {
-    link.receives(&request(&["LARGE", &id.to_string(), &index.to_string(), ""])[..29]).await;
-    link.line().await;
-    link.line().await.trim().parse().expect("a number")
+    let mut words = Vec::new();
+    // Whether a `DELAY` frame comes first depends on time.
+    while words.get(2).is_none_or(|name| name != "LARGE\r\n") {
+        words = vec![link.line().await];
+        for _ in 0..2 * words[0][1..].trim().parse::<usize>().expect("an array") {
+            words.push(link.line().await);
+        }
+    }
+    assert_eq!([words[4].trim(), words[6].trim()], [id.to_string(), index.to_string()]);
+    words[8].trim().parse().expect("a number")
 }
 
 #[tokio::test]
@@ -168,7 +175,7 @@ async fn an_owner_ends_a_frame_at_its_window_and_parks_a_larger_reply_until_it_i
     link.send(&request(&["FETCH", "2"])).await;
     let mut fetched = vec![0; bytes];
     link.0.read_exact(&mut fetched).await.expect("a connection");
-    assert!(text(&fetched).contains(&bulk(&job.repeat(2))));
+    assert!(text(&fetched).contains(&job.repeat(2)));
     assert_eq!(member.node.clients.parked_bytes(), 0);
 }
 

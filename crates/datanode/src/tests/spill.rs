@@ -57,8 +57,7 @@ async fn a_slow_write_waits_for_the_spiller_although_its_request_is_small() {
 }
 
 #[tokio::test]
-async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_and_what_was_pinned()
-{
+async fn writes_that_have_loaded_their_values_exceed_the_limit_by_an_eighth() {
     const CLIENTS: u64 = 40;
     const GROWTH_BYTES: u64 = 50_000;
     let member = with_stalled_spiller().await;
@@ -84,12 +83,12 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     }
     let pinned = spill.area.bytes();
     until("all values are pinned", || pinned_bytes(&node.memory) == pinned).await;
-    // One reader keeps the writes in order: only the last one was admitted with all values pinned.
+    // One reader keeps the writes in order.
     spill.readers.add_permits(1);
     until("each write has run or waits", || pinned_bytes(&node.memory) == 0).await;
 
     let used = node.slots.keyspace().used_bytes();
-    let bound = max + max / 16 + pinned;
+    let bound = max / 8 * 9;
     assert!((bound..bound + 2 * GROWTH_BYTES).contains(&used), "{used} bytes, bound {bound}");
     node.memory.set_max(0);
     node.slots.changed();

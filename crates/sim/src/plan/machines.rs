@@ -33,6 +33,8 @@ pub(crate) struct MemoryPlan {
     pub(crate) limits: [u64; NODES_MAX],
     /// The eviction policy of the sharded databases.
     pub(crate) policy: &'static str,
+    /// Whether the machines are small, and holes fill them again and again.
+    pub(crate) is_fragmented: bool,
 }
 
 impl RunPlan {
@@ -47,7 +49,11 @@ impl RunPlan {
         let may_be_full = self.single_fault.is_none() && !self.spills;
         if options.full.unwrap_or(random.percent(FULL_PERCENT)) && may_be_full {
             let limits = [(); NODES_MAX].map(|()| pick(&mut random, &MAXMEMORY_KIB) << 10);
-            self.memory = Some(MemoryPlan { limits, policy: pick(&mut random, &POLICIES) });
+            self.memory = Some(MemoryPlan {
+                limits,
+                policy: pick(&mut random, &POLICIES),
+                is_fragmented: seed.is_multiple_of(3),
+            });
             self.filler_bytes = match random.percent(UNEVICTABLE_PERCENT) {
                 true => pick(&mut random, &UNEVICTABLE_BYTES),
                 false => 0,

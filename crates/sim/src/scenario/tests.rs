@@ -14,6 +14,7 @@ mod functions;
 mod health;
 mod join;
 mod late_member;
+mod memory;
 mod migration_faults;
 mod mode_switch;
 mod monitor;

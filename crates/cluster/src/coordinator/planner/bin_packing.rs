@@ -16,8 +16,6 @@ use crate::migration::FULL_SYNC_HEADROOM_SHARE;
 const HEADROOM_SHARE: u64 = 10;
 /// A node that has returned may be planned to exceed its limit by 1/32: a node that answers OOM is just above its own.
 const PLANNED_OVERCOMMIT_SHARE: u64 = 32;
-/// A node without headroom still takes 1/1024 of its limit in a drain, because even the slots of a cache have a few lasting keys.
-const NEGLIGIBLE_SHARE: u64 = 1024;
 /// Small slots that are redirected go to one node in runs of about this length, which keeps the ring short.
 const RUN_SLOTS: u64 = SLOT_COUNT.div_ceil(256) as u64;
 /// How often the wanted moves are tried, because one move can make room for another.
@@ -103,8 +101,6 @@ pub(super) struct BinPacking<'a> {
     options: PackingOptions,
     /// By node: the bytes of its copies.
     used_bytes: Vec<u64>,
-    /// By node: the bytes of its copies before the packing.
-    present_bytes: Vec<u64>,
     /// By node: the bytes of its new copies, including the evictable keys of databases.
     arriving_bytes: Vec<u64>,
     /// By node: the index of the next item that the node tries to give away.
@@ -129,7 +125,6 @@ impl<'a> BinPacking<'a> {
             displaced: Vec::new(),
             bins,
             options,
-            present_bytes: used_bytes.clone(),
             used_bytes,
             arriving_bytes: vec![0; bins.len()],
             cursors: vec![0; bins.len()],
@@ -323,13 +318,9 @@ impl<'a> BinPacking<'a> {
 
     fn limit_bytes(&self, node: usize, level: FillLevel) -> u64 {
         let limit = self.bins[node].limit_bytes;
-        let with_headroom = self.bins[node].limit_with_headroom();
-        match (level, self.options.keeps_headroom) {
-            (FillLevel::LastResort, true) => {
-                with_headroom.max(self.present_bytes[node] + limit / NEGLIGIBLE_SHARE)
-            }
-            (FillLevel::WithHeadroom, _) | (_, true) => with_headroom,
-            (_, false) => limit - limit / FULL_SYNC_HEADROOM_SHARE,
+        match level == FillLevel::WithHeadroom || self.options.keeps_headroom {
+            true => self.bins[node].limit_with_headroom(),
+            false => limit - limit / FULL_SYNC_HEADROOM_SHARE,
         }
     }
 }

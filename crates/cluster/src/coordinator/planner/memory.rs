@@ -13,6 +13,8 @@ use super::facts::{Facts, Layout, Owners, with_owners};
 use crate::coordinator::state::{Cluster, Member, Placement};
 use crate::message::SlotSize;
 
+/// A drain goes on if the nodes lack only 1/1024 of a limit, because even the slots of a cache have a few lasting keys.
+const NEGLIGIBLE_SHARE: u64 = 1024;
 /// Reported sizes are cut to this many bytes, so that no sum over all slots overflows.
 pub(super) const BYTES_MAX: u64 = 1 << 48;
 
@@ -44,9 +46,13 @@ pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layo
     };
     let mut packing = pack(Slot::all().filter_map(item).collect(), &sizes, &bins, options);
 
-    placement.unplaced =
-        packing.items.iter().filter(|it| it.missing_copies() > 0).map(|it| it.slot).collect();
     placement.missing_bytes = packing.missing_bytes();
+    let is_negligible =
+        |bin: &NodeBin<'_>| placement.missing_bytes <= bin.limit_bytes / NEGLIGIBLE_SHARE;
+    if !options.keeps_headroom || !bins.iter().all(is_negligible) {
+        placement.unplaced =
+            packing.items.iter().filter(|it| it.missing_copies() > 0).map(|it| it.slot).collect();
+    }
     packing.add_without_room();
     placement.displaced = packing.displaced.iter().copied().collect();
     placement.vacating = vacating_nodes(facts, &ids, &bins, &packing.items);

@@ -25,7 +25,7 @@ use super::{FrameHeader, HeldAnswer, PendingRequests};
 use crate::gated::Hold;
 use crate::node::Node;
 use crate::peer::link::fragments::FrameWriter;
-use crate::peer::link::wire::forward::{ForwardStatus, ResultWriter};
+use crate::peer::link::wire::forward::{ForwardResult, ResultWriter};
 use crate::peer::link::wire::{AnswerFrame, DelayFrame};
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::state::stats::{self, Cause, CauseKind};
@@ -256,7 +256,7 @@ impl DeferredReplies {
     pub(crate) fn decline_expired(&self, id: u64, count: u32) {
         self.ready.borrow_mut().add(id, |out| {
             let results = ResultWriter::begin(out, id, count);
-            (0..count).for_each(|index| results.set(out, index, ForwardStatus::Overloaded));
+            (0..count).for_each(|index| results.set(out, index, ForwardResult::Overloaded));
         });
     }
 
@@ -498,32 +498,31 @@ async fn run_offloaded(
     let begin_before = || if deferred.has_room() { until.get() } else { 0 };
     let mut work = pin!(frame.run_offloaded(node, pending, begin_before));
     loop {
-        tokio::select! {
-                    biased;
-                    () = deferred.closed() => {
-                        // The sender has given the request up.
-                        return;
-                    }
-                    done = &mut work => {
-                        deferred.explain_delay(node, frame, clock::boot_millis());
-                        let mut ready = deferred.ready.borrow_mut();
-                        match done {
-                            Some((index, done)) if frame.exceeds_window(done.reply.len()) => {
-                                let answer = frame.answer_one(index, done.reply, &done.report);
-        ready.add(frame.id, |out| frame.park(node, index, answer, &deferred.parked, out))
-                            }
-                            Some((index, done)) => ready.add_vectored(frame.id, frame.answer_one(index, done.reply, &done.report)),
-                            None => ready.add(frame.id, |out| frame.answer_none(out)),
-                        }
-                        *deadline = clock::boot_millis() + timeout_ms;
-                        deferred.wake.raise();
-                        return;
-                    }
-                    () = tokio::time::sleep(notify::until(*deadline) / 2) => {
-                        *deadline = deferred.send_keepalive(frame, timeout_ms);
-                        until.set(*deadline);
-                    }
-                }
+        let done = tokio::select! {
+            biased;
+            // The sender has given the request up.
+            () = deferred.closed() => return,
+            done = &mut work => done,
+            () = tokio::time::sleep(notify::until(*deadline) / 2) => {
+                *deadline = deferred.send_keepalive(frame, timeout_ms);
+                until.set(*deadline);
+                continue;
+            }
+        };
+        deferred.explain_delay(node, frame, clock::boot_millis());
+        let mut ready = deferred.ready.borrow_mut();
+        match done {
+            Some((index, done)) if frame.exceeds_window(done.reply.len()) => {
+                let answer = frame.answer_one(index, done.reply, &done.report);
+                ready.add(frame.id, |out| frame.park(node, index, answer, &deferred.parked, out))
+            }
+            Some((index, done)) => {
+                ready.add_vectored(frame.id, frame.answer_one(index, done.reply, &done.report))
+            }
+            None => ready.add(frame.id, |out| frame.answer_none(out)),
+        }
+        *deadline = clock::boot_millis() + timeout_ms;
+        return deferred.wake.raise();
     }
 }
 

@@ -195,6 +195,27 @@ fn a_nearly_full_cache_loses_no_key_when_a_node_crashes_or_is_cut_off_for_a_whil
 }
 
 #[test]
+fn a_node_that_has_returned_evicts_nothing_for_the_replicas_of_one_that_is_still_away() {
+    let options = cluster::with().replicas(1).data_dirs().setting("maxmemory", "2mb");
+    let [a, b, c] = options.setting("maxmemory-policy", "allkeys-lru").start();
+    let mut count = 0;
+    while [a, b, c].iter().all(|it| it.info("used_memory") < 1_700_000) {
+        count += 2000;
+        fill(a, count);
+    }
+    run_for(Duration::from_secs(2));
+    b.kill();
+    c.kill();
+    run_for(Duration::from_secs(3));
+    b.restart();
+    run_for(Duration::from_secs(15));
+    c.restart();
+    cluster::settle();
+    assert_eq!(cluster::total("evicted_keys"), 0);
+    a.call("DBSIZE").is(count as i64);
+}
+
+#[test]
 fn a_nearly_full_node_without_eviction_gets_all_its_replicas_back_after_a_crash() {
     let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
     let [a, b] = options.setting("maxmemory-policy", "noeviction").start();

@@ -235,26 +235,37 @@ impl ResultWriter {
         start: usize,
         report: Option<&CallReport>,
     ) {
-        let Some(report) = report else {
-            return self.set(out, index, ForwardStatus::Reply { length: out.len() - start });
-        };
-        report.append_to(out);
-        self.set(out, index, ForwardStatus::ReplyWithReport { length: out.len() - start });
+        report.inspect(|report| report.append_to(out));
+        self.set_reply(out, index, out.len() - start, report.is_some());
     }
 
-    /// Writes the outcome of the command at `index` into the table. The caller is responsible for appending the reply, if there is
-    /// one.
+    /// Records the length of the reply to the command at `index`, with its report. The caller appends these bytes.
     #[inline]
-    pub(crate) fn set(&self, out: &mut BytesMut, index: u32, result: ForwardStatus) {
+    pub(crate) fn set_reply(
+        &self,
+        out: &mut BytesMut,
+        index: u32,
+        length: usize,
+        has_report: bool,
+    ) {
+        self.set_cell(out, index, length as i32 | if has_report { HAS_REPORT } else { 0 });
+    }
+
+    /// Records why the command at `index` has not run.
+    pub(crate) fn set(&self, out: &mut BytesMut, index: u32, result: ForwardResult<'static>) {
         let cell = match result {
-            ForwardStatus::Reply { length } => length as i32,
-            ForwardStatus::ReplyWithReport { length } => length as i32 | HAS_REPORT,
-            ForwardStatus::NotOwner => NOT_OWNER,
-            ForwardStatus::Stalled(stall) => FIRST_STALL_CODE - stall as i32,
-            ForwardStatus::Again => AGAIN,
-            ForwardStatus::Overloaded => OVERLOADED_CODE,
-            ForwardStatus::Malformed => BAD,
+            ForwardResult::Reply { .. } | ForwardResult::Deferred => DEFERRED,
+            ForwardResult::NotOwner => NOT_OWNER,
+            ForwardResult::Stalled(stall) => FIRST_STALL_CODE - stall as i32,
+            ForwardResult::Again => AGAIN,
+            ForwardResult::Overloaded => OVERLOADED_CODE,
+            ForwardResult::Malformed => BAD,
         };
+        self.set_cell(out, index, cell);
+    }
+
+    #[inline]
+    fn set_cell(&self, out: &mut BytesMut, index: u32, cell: i32) {
         let start = self.table + index as usize * CELL_BYTES;
         debug_assert_eq!(
             out[start..start + CELL_BYTES],
@@ -263,18 +274,6 @@ impl ResultWriter {
         );
         out[start..start + CELL_BYTES].copy_from_slice(&cell.to_le_bytes());
     }
-}
-
-/// The outcome of one forwarded command, as the receiving node writes it into its answer. [`ForwardResult`] explains the cases.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ForwardStatus {
-    Reply { length: usize },
-    ReplyWithReport { length: usize },
-    NotOwner,
-    Stalled(Stall),
-    Again,
-    Overloaded,
-    Malformed,
 }
 
 /// Another node's answer to a batch of forwarded commands (a `RES` message).

@@ -83,14 +83,14 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let results = ResultWriter::begin(&mut out, 12, 9);
     for (index, reply) in [(0, "+OK\r\n"), (3, "$-1\r\n")] {
         out.extend_from_slice(reply.as_bytes());
-        results.set(&mut out, index, ForwardStatus::Reply { length: reply.len() });
+        results.set_reply(&mut out, index, reply.len(), false);
     }
-    results.set(&mut out, 1, ForwardStatus::NotOwner);
-    results.set(&mut out, 4, ForwardStatus::Malformed);
-    results.set(&mut out, 5, ForwardStatus::Overloaded);
-    results.set(&mut out, 6, ForwardStatus::Stalled(Stall::ReplyRoom));
-    results.set(&mut out, 7, ForwardStatus::Again);
-    results.set(&mut out, 8, ForwardStatus::Stalled(Stall::Busy));
+    results.set(&mut out, 1, ForwardResult::NotOwner);
+    results.set(&mut out, 4, ForwardResult::Malformed);
+    results.set(&mut out, 5, ForwardResult::Overloaded);
+    results.set(&mut out, 6, ForwardResult::Stalled(Stall::ReplyRoom));
+    results.set(&mut out, 7, ForwardResult::Again);
+    results.set(&mut out, 8, ForwardResult::Stalled(Stall::Busy));
     let bytes = &out["before".len()..];
     assert_recorded("RES", bytes);
     assert_recorded("stalls of RES", Stall::ALL.map(Stall::name).join(" ").as_bytes());
