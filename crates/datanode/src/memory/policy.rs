@@ -31,7 +31,7 @@ pub(crate) const RESERVE: Level = Level(1, 32);
 /// Entries are defragmented when their holes take this part of the limit.
 pub(crate) const WASTE: Level = Level(1, 10);
 /// Memory is ample below this level. `maxmemory auto` is this part of the machine.
-pub(crate) const AMPLE: Level = Level(7, 10);
+pub(crate) const AMPLE: Level = Level(70, 100);
 /// Above this part of the limit, the node removes expired keys early and compresses. If it cannot evict, it refuses the largest writes.
 pub(crate) const RECLAIM: Level = Level(9, 10);
 /// Values are spilled above this part of the limit. A full sync fills its target up to it.

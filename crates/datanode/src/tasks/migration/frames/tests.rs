@@ -50,7 +50,7 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
     let frame = recorded("LEARN", |out| learn.encode(out));
     let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
     assert_recorded("kinds of LEARN", &kinds.map(kind_word).join(&b' '));
-    assert_eq!(frame.as_args().len(), 6 + 2 * 3);
+    assert_eq!(frame.as_args().len(), 5 + 2 * 3);
     assert_eq!(frame.as_args().at(5), b"4:1-2,9");
     assert_eq!(ImportOfferFrame::decode(frame.as_args()), Some(learn));
     for garbled in [&["4:1"][..], &["4:1", "15-bytes-no-more"], &["4:17000", ""], &["x:1", ""]] {
