@@ -9,6 +9,7 @@ mod fuzz_targets;
 mod harness;
 mod hashes;
 mod keys;
+mod memory;
 mod migration;
 mod payloads;
 mod rdb_files;

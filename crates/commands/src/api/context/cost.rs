@@ -104,6 +104,19 @@ impl Context<'_> {
         })
     }
 
+    /// Returns the bytes that a command may take for a collection that it builds. That is half of the memory that the keys leave free.
+    pub(crate) fn result_bytes_max(&self) -> u64 {
+        self.temporary_bytes_max().saturating_mul(4)
+    }
+
+    /// Fails if a collection of `bytes` could get the node killed. Call it before the command changes anything.
+    pub(crate) fn check_result(&self, bytes: u64) -> Outcome {
+        let text = "OOM the result needs more memory than the node has free, and the command did not run. Lower maxmemory, or give the node more memory";
+        (bytes <= self.result_bytes_max())
+            .then_some(())
+            .ok_or_else(|| Error::Restriction(text.to_owned()))
+    }
+
     /// Returns whether [`limit_cost`](Self::limit_cost) was called.
     pub(crate) fn is_cost_limited(&self) -> bool {
         self.is_cost_limited

@@ -61,13 +61,13 @@ impl Context<'_> {
     }
 
     /// Checks the size of a result that is being built from or for another slot. Such a result needs memory for buffers. A command whose
-    /// keys are all in locked slots has no such limit.
+    /// keys are all in locked slots has a [higher limit](Self::check_result).
     ///
     /// # Errors
     /// Fails if `bytes` exceeds the temporary memory of one command.
     pub(crate) fn check_foreign_result(&self, bytes: u64) -> Result<(), Error> {
         if self.omitted_members.is_none() || bytes <= self.temporary_bytes_max() {
-            return Ok(());
+            return self.check_result(bytes);
         }
         let text = "ERR the result is too large to be copied to another slot, and the command did not run. Give the keys one {hash tag}, or give the node more memory for buffers";
         Err(Error::Other(text.to_owned()))

@@ -79,6 +79,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, may_store: b
     let bytes = cx.value_bytes(key);
     cx.budget(Cost::Lookups(len.saturating_mul(options.gets.len())))?;
     cx.budget(Cost::Bytes(bytes))?;
+    // Each member is listed, and then listed again with its weight.
+    cx.check_result((len * size_of::<(&[u8], f64, &[u8])>()) as u64)?;
     let mut members = source.as_ref().map_or(Ok(Vec::new()), |source| members(source, &options))?;
     if options.is_sorted {
         sort(cx, &options, &mut members)?;

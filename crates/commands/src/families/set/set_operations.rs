@@ -96,6 +96,9 @@ pub(crate) const SINTERCARD: Spec = Spec {
     ..SINTER
 };
 
+/// About the memory that a member takes in the lists and tables of a command, beside its own bytes.
+const LISTED_MEMBER_BYTES: u64 = 64;
+
 /// One of the combined sets.
 struct Operand {
     set: Set,
@@ -189,11 +192,13 @@ fn list(
     combine: SetOperation,
 ) -> Outcome {
     let sets = sets(cx, args.iter().skip(1))?;
-    let mut members = Vec::new();
+    let (mut members, mut bytes, bytes_max) = (Vec::new(), 0, cx.result_bytes_max());
     combine(cx, &sets, &mut |member| {
         members.push(member.to_vec());
-        true
+        bytes += member.len() as u64 + LISTED_MEMBER_BYTES;
+        bytes <= bytes_max
     })?;
+    cx.check_result(bytes)?;
     reply.set(members.len());
     members.iter().for_each(|member| reply.bulk(member));
     Ok(())
@@ -206,11 +211,12 @@ fn store(
     combine: SetOperation,
 ) -> Outcome {
     let sets = sets(cx, args.iter().skip(2))?;
-    let mut result = Set::default();
+    let (mut result, bytes_max) = (Set::default(), cx.result_bytes_max());
     combine(cx, &sets, &mut |member| {
         result.apply(SetEdit::Add(member));
-        true
+        result.heap_bytes() <= bytes_max
     })?;
+    cx.check_result(result.heap_bytes())?;
     reply.integer(result.view().len() as i64);
     cx.put_collection(args.at(1), result, Expiry::Never);
     Ok(())

@@ -106,6 +106,9 @@ pub(crate) const ZINTERCARD: Spec = Spec {
     ..ZINTER
 };
 
+/// About the memory that a member of a union takes while it is built, beside its own bytes.
+const UNITED_MEMBER_BYTES: u64 = 80;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SetOperation {
     Union,
@@ -263,9 +266,10 @@ impl SetOperationArgs {
         };
         cx.budget(Cost::Lookups(total(InputSet::len)))?;
         cx.budget(Cost::Bytes(total(InputSet::bytes)))?;
-        let mut result = SortedSet::default();
+        let (mut result, bytes_max) = (SortedSet::default(), cx.result_bytes_max());
         let mut add = |score: f64, member: &[u8]| {
             result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
+            result.heap_bytes() <= bytes_max
         };
         let weighted = |score: f64, weight: f64| match score * weight {
             score if score.is_nan() => 0.0,
@@ -274,16 +278,21 @@ impl SetOperationArgs {
         match operation {
             SetOperation::Union => {
                 let mut scores = HashMap::<&[u8], f64>::new();
+                let mut bytes = 0;
                 for (source, weight) in &self.sources {
                     source.for_each(|member, score| {
                         let score = weighted(score, *weight);
                         let joined = scores.entry(member);
-                        joined
-                            .and_modify(|it| *it = self.aggregate.of(*it, score))
-                            .or_insert(score);
-                        true
+                        joined.and_modify(|it| *it = self.aggregate.of(*it, score)).or_insert_with(
+                            || {
+                                bytes += member.len() as u64 + UNITED_MEMBER_BYTES;
+                                score
+                            },
+                        );
+                        bytes <= bytes_max
                     });
                 }
+                cx.check_result(bytes)?;
                 let scores = scores.into_iter().map(|(member, score)| (score, member));
                 let mut scores: Vec<(f64, &[u8])> = scores.collect();
                 // In order they are added fastest.
@@ -300,8 +309,7 @@ impl SetOperationArgs {
                     let joined = others.iter().try_fold(first, |joined, (source, weight)| {
                         Some(self.aggregate.of(joined, source.score(member)? * weight))
                     });
-                    joined.into_iter().for_each(|score| add(score, member));
-                    true
+                    joined.is_none_or(|score| add(score, member))
                 });
             }
             SetOperation::Difference => {
@@ -309,13 +317,11 @@ impl SetOperationArgs {
                     return Ok(result);
                 };
                 first.for_each(|member, score| {
-                    if !others.iter().any(|(source, _)| source.score(member).is_some()) {
-                        add(score, member);
-                    }
-                    true
+                    others.iter().any(|(it, _)| it.score(member).is_some()) || add(score, member)
                 });
             }
         }
+        cx.check_result(result.heap_bytes())?;
         Ok(result)
     }
 }
