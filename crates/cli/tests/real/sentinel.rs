@@ -433,7 +433,7 @@ fn connections_without_the_password_do_not_displace_those_with_it() {
         &[
             SENTINEL_PORTS,
             ("ANNULET_DATANODE__SENTINEL_PASSWORD", "watchword"),
-            ("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "4mb"),
+            ("ANNULET_DATANODE__MAXMEMORY", "100%"),
             ("ANNULET_DATANODE__AUTH_TIMEOUT_MS", "600000"),
         ],
     );

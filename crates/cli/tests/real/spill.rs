@@ -204,7 +204,7 @@ fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
         client.send(&request(words)).expect("sent");
         client
     });
-    wait::until("both clients are blocked", WITHIN, || info(endpoint, "blocked_clients") == 2);
+    wait::until("both clients are blocked", WITHIN, || info(endpoint, "total_blocking_keys") == 2);
     client.call(&["RPUSH", "empty", "x"]);
     client.call(&["XADD", "stream", "2-1", "f", "new"]);
     assert_eq!(blocked[0].read().expect("a reply"), Value::bulk("x"));

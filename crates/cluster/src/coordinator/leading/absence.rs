@@ -39,9 +39,12 @@ pub(super) fn begin_absence(leader: &mut Leader<'_>, id: &NodeId) {
     }
     let is_lent = |slot| leader.cluster.absences.values().any(|it| it.absence.owned.contains(slot));
     let is_owned = |slot: &Slot| leader.cluster.ring().owner(*slot) == Some(id) && !is_lent(*slot);
+    // A replica that was planned in place of an absent node has never had memory on this one.
+    let stands_in =
+        |slot| leader.cluster.absences.values().any(|it| it.absence.held.contains(slot));
     let is_held = |slot: &Slot| {
         is_owned(slot)
-            || leader.plan.target_replicas(*slot).contains(id)
+            || leader.plan.target_replicas(*slot).contains(id) && !stands_in(*slot)
             || leader.cluster.slots.get(*slot).holders().any(|it| it.id == *id)
     };
     let owned = Slot::all().filter(is_owned).collect();

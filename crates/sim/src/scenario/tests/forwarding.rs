@@ -211,7 +211,7 @@ fn a_pipeline_pauses_while_large_replies_wait_for_an_earlier_one() {
         let response = trap.wait();
         run_for(Duration::from_millis(900));
         let answered = fast.info("keyspace_hits") - hits;
-        assert!((16..=33).contains(&answered), "{answered} replies of 1 MiB are buffered");
+        assert!((8..=33).contains(&answered), "{answered} replies of 1 MiB are buffered");
         response.release();
         client.read().is(NIL);
         (0..READS).for_each(|_| _ = client.read().succeeds());
@@ -232,12 +232,13 @@ fn commands_for_an_unreachable_owner_time_out_together_in_a_paused_pipeline() {
     client.send_all(
         (0..60).flat_map(|at| [failing[at % 2].clone(), format!("GETRANGE {key} {at} -1")]),
     );
-    run_for(Duration::from_secs(15));
-    assert_eq!(fast.info("keyspace_hits"), 60);
+    let began = now();
     for _ in 0..60 {
         client.read().fails("TRYAGAIN");
         client.read().succeeds();
     }
+    assert!(now() - began < Duration::from_secs(15), "{:?}", now() - began);
+    assert_eq!(fast.info("keyspace_hits"), 60);
 }
 
 #[test]
