@@ -159,12 +159,12 @@ fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
 }
 
 #[test]
-fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
+fn a_node_with_a_failing_disk_refuses_a_database_above_twice_its_memory_until_the_disk_works() {
     for is_fault_known in [true, false] {
         let mut cluster = start_pure_cache(2, &[SMALL_MEMORY, LARGE_DISK]);
         let owner = database_owner(&cluster, 1);
         let failing = database_owner(&cluster, 2);
-        let keys = KEYS * 2 / 3;
+        let keys = KEYS * 4 / 3;
         match is_fault_known {
             true => fill_and_break(&mut cluster, failing),
             false => break_disk(&mut cluster, failing, true),

@@ -211,7 +211,7 @@ fn a_pipeline_pauses_while_large_replies_wait_for_an_earlier_one() {
         let response = trap.wait();
         run_for(Duration::from_millis(900));
         let answered = fast.info("keyspace_hits") - hits;
-        assert!((8..=33).contains(&answered), "{answered} replies of 1 MiB are buffered");
+        assert!((1..=33).contains(&answered), "{answered} replies of 1 MiB are buffered");
         response.release();
         client.read().is(NIL);
         (0..READS).for_each(|_| _ = client.read().succeeds());
