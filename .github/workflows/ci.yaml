@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests compare with the Redis 7.0 of Debian 12. They install it and their other programs with apt, as the container's root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The init process reaps the children of processes that the tests kill.
       options: --init
     timeout-minutes: 120
@@ -35,7 +35,7 @@ jobs:
   linux-arm:
     runs-on: ubuntu-24.04-arm
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     timeout-minutes: 60
     steps:
@@ -52,7 +52,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: cargo build --locked --bin annulet --example quick_start
       - run: |
           target/debug/annulet dev --port 8001 &
@@ -66,5 +66,5 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: cargo build --locked --package annulet-client --examples

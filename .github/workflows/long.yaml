@@ -32,7 +32,7 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.parts) }}
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The parts create network namespaces, loop devices, cgroups and containers.
       options: --init --privileged --cgroupns=host
       # Loop devices that are created later exist only in the /dev of the host.
@@ -54,7 +54,7 @@ jobs:
           init-shell: none
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       # In cgroup v2, only the root cgroup can have both processes and children with a memory limit.
       - run: |
           echo $$ >/sys/fs/cgroup/cgroup.procs

@@ -22,7 +22,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # A binary that is built on the runner itself would need a newer glibc than Debian 12 has.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah mounts the layers of the image.
       options: --privileged
     timeout-minutes: 60
@@ -79,7 +79,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       # The job `build` has verified the packages.
       - run: cargo publish --workspace --locked --no-verify
         env:

@@ -1,8 +1,8 @@
 //! The allocator of the process, and its statistics.
 
 use annulet_net::process::AllocatorStats;
-use annulet_store::heap::{AlignedAllocator, LARGE_PAGE_SLACK_BYTES};
-use tikv_jemalloc_ctl::{Access, AsName, Error, epoch, stats, version};
+use annulet_store::heap::{AlignedAllocator, LARGE_PAGE_SLACK_BYTES, decay_settings};
+use tikv_jemalloc_ctl::{Access, Error, epoch, stats, version};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
@@ -27,18 +27,11 @@ fn read() -> Result<AllocatorStats, Error> {
     })
 }
 
-/// How long freed pages are kept for new allocations, in milliseconds. There is one arena (`.cargo/config.toml`).
-const FREE_PAGES_KEPT_MS: &[u8] = b"arena.0.dirty_decay_ms\0";
-
-/// The value of that setting when the process started.
-const FREE_PAGES_KEPT_MS_AT_START: &[u8] = b"opt.dirty_decay_ms\0";
-
 /// Sets whether freed pages are kept for new allocations. With `false`, all free pages go back to the system now.
 pub(crate) fn retain_free_pages(retains: bool) {
-    let kept_ms: Result<isize, Error> =
-        if retains { FREE_PAGES_KEPT_MS_AT_START.name().read() } else { Ok(0) };
     // An allocator without the setting keeps the pages a little longer.
-    let _ = kept_ms.and_then(|kept_ms| FREE_PAGES_KEPT_MS.name().write(kept_ms));
+    let _ = decay_settings()
+        .and_then(|[kept_ms, at_start]| kept_ms.write(if retains { at_start.read()? } else { 0 }));
 }
 
 #[cfg(test)]
@@ -60,7 +53,7 @@ mod tests {
 
     #[test]
     fn freed_pages_are_kept_unless_the_process_conserves_memory() {
-        let are_kept = || Access::<isize>::read(FREE_PAGES_KEPT_MS.name()).unwrap() > 0;
+        let are_kept = || decay_settings().unwrap()[0].read().unwrap() > 0;
         annulet_net::process::set_retention_hook(retain_free_pages);
         for conserves in [false, true, false] {
             annulet_net::process::conserve_memory(conserves);

@@ -54,7 +54,7 @@ pub enum NotAcknowledged {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Ticket {
     /// There is at most one entry for each stream.
-    streams: SmallVec<[StreamOffset; 2]>,
+    streams: SmallVec<StreamOffset, 2>,
     /// The position that the log has to reach, or 0.
     log_position: u64,
 }

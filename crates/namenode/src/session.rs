@@ -89,7 +89,7 @@ impl ConnectionPermit {
     fn promote(&mut self, is_node: bool) -> bool {
         let add = |count| (is_node || count < self.shared.authenticated_max).then_some(count + 1);
         self.permit
-            .take_if(|_| self.shared.authenticated.fetch_update(Relaxed, Relaxed, add).is_ok());
+            .take_if(|_| self.shared.authenticated.try_update(Relaxed, Relaxed, add).is_ok());
         self.permit.is_none()
     }
 }

@@ -67,6 +67,12 @@ pub fn thread_cpu_micros() -> u64 {
     return nanos(rustix::time::ClockId::ThreadCPUTime) / 1000;
 }
 
+/// Returns the CPU time of all threads of this process in nanoseconds.
+#[cfg(all(feature = "server", not(annulet_sim)))]
+pub(crate) fn process_cpu_nanos() -> u64 {
+    nanos(rustix::time::ClockId::ProcessCPUTime)
+}
+
 #[cfg(all(feature = "server", not(annulet_sim)))]
 #[inline]
 fn nanos(clock: rustix::time::ClockId) -> u64 {

@@ -43,7 +43,7 @@ impl LogRateLimiter {
             let is_due = refilled_at_ms <= now_ms + (BURST_LINES - 1) * INTERVAL_MS;
             is_due.then_some(refilled_at_ms.max(now_ms) + INTERVAL_MS)
         };
-        match self.refilled_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_token) {
+        match self.refilled_at_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, take_token) {
             Ok(_) => Some(self.suppressed.swap(0, Ordering::Relaxed)),
             Err(_) => {
                 self.suppressed.fetch_add(1, Ordering::Relaxed);

@@ -22,15 +22,23 @@ pub fn preemption_point() {
 /// work, with no lock held.
 ///
 /// A worker on the same core can then serve its clients, instead of waiting milliseconds for the end of the caller's time slice. A
-/// yield would not do, because Linux ignores it while the worker has had more than its share of the core.
+/// yield would not do, because Linux ignores it while the worker has had more than its share of the core. The sleep is longer if
+/// other threads of the process have used all cores during its first part, so that the workers keep most of the time.
 pub fn pace() {
     #[cfg(not(annulet_sim))]
     {
         const WORK_NANOS: u64 = 250_000;
         const PAUSE: std::time::Duration = std::time::Duration::from_micros(50);
+        const BUSY_PAUSE: std::time::Duration = std::time::Duration::from_micros(400);
+        static CORES: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| cores() as u64);
         thread_local! { static RESUMED_NANOS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) }; }
         if crate::clock::monotonic_nanos() >= RESUMED_NANOS.get() + WORK_NANOS {
+            let before_nanos = crate::clock::process_cpu_nanos();
             std::thread::sleep(PAUSE);
+            if crate::clock::process_cpu_nanos() - before_nanos >= *CORES * PAUSE.as_nanos() as u64
+            {
+                std::thread::sleep(BUSY_PAUSE);
+            }
             RESUMED_NANOS.set(crate::clock::monotonic_nanos());
         }
     }

@@ -190,7 +190,7 @@ impl<S> Keyspace<S> {
             // Slots whose next scan was to come later are scanned once, which schedules the next one.
             for hint in &self.next_expiry {
                 let due = |hint| (hint != NO_EXPIRY).then_some(0);
-                let _ = hint.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due);
+                let _ = hint.try_update(Ordering::Relaxed, Ordering::Relaxed, due);
             }
         }
     }

@@ -10,7 +10,7 @@ FOLDER = TARGET / "apps"
 PYTHON = FOLDER / "python" / "bin" / "python"
 # arq needs an older redis-py than the other applications.
 ARQ_PYTHON = FOLDER / "arq" / "bin" / "python"
-NODE_VERSION_MIN = 20
+NODE_VERSION_MIN = 26
 NODE = FOLDER / "node"
 
 

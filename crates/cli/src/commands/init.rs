@@ -71,7 +71,7 @@ pub(crate) fn run(args: &InitArgs) -> CliResult {
     files[0].1 = config_file(args, choice);
     write_all(dir, &files)?;
     let config = ClusterConfig::load(&files[0].0)?;
-    print(&next_steps(&config, dir, Some(ca_key_file.as_path()).filter(|_| !args.no_tls)))
+    print(&next_steps(&config, dir, (!args.no_tls).then_some(ca_key_file.as_path())))
 }
 
 /// Returns the path of the CA's key, which by default lies beside the directory.

@@ -79,7 +79,7 @@ fn strings(reply: &Value) -> Vec<String> {
 }
 
 fn pairs(words: &[String]) -> ConfigValues {
-    words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+    words.as_chunks().0.iter().map(|[name, value]| (name.clone(), value.clone())).collect()
 }
 
 /// Compares two replies to ACL LIST. The lines are parsed, because each version of Redis words the same rules differently.

@@ -43,7 +43,7 @@ pub use spill::{PromotionBudget, load_too_large};
 pub struct Context<'a> {
     now: UnixMillis,
     db: Db,
-    locked: SmallVec<[Entries<'a>; 1]>,
+    locked: SmallVec<Entries<'a>, 1>,
     hits: u32,
     misses: u32,
     /// Whether a high [`Cost`] fails.
@@ -75,7 +75,7 @@ impl<'a> Context<'a> {
     /// Creates the context of a command. `locked` are the slots of all its keys, in ascending order: `[guard.entries()]` for
     /// one.
     pub fn new(now: UnixMillis, db: Db, locked: impl IntoIterator<Item = Entries<'a>>) -> Self {
-        let locked: SmallVec<_> = locked.into_iter().collect();
+        let locked: SmallVec<_, _> = locked.into_iter().collect();
         debug_assert!(locked.is_sorted_by_key(Entries::slot));
         Self {
             now,
@@ -99,7 +99,7 @@ impl<'a> Context<'a> {
         Self {
             now,
             db,
-            locked: SmallVec::from_buf([locked]),
+            locked: SmallVec::from([locked]),
             hits: 0,
             misses: 0,
             is_cost_limited: false,

@@ -156,7 +156,7 @@ struct RecordedReply {
     part: u64,
     slot: Slot,
     /// The bytes of the reply. They are empty if the reply was too long to record.
-    reply: SmallVec<[u8; 16]>,
+    reply: SmallVec<u8, 16>,
 }
 
 impl DedupRequest {
@@ -270,8 +270,7 @@ impl DedupTable {
         let RequestId { origin, client, index, part } = request.id;
         let answered_below = request.answered_below;
         let sent_ms = request.sent.boot_ms;
-        let recorded =
-            RecordedReply { index, part, slot, reply: SmallVec::from_slice(storable(reply)) };
+        let recorded = RecordedReply { index, part, slot, reply: SmallVec::from(storable(reply)) };
         let mut records = self.records.lock();
         let DedupRecords { origins, bytes, .. } = &mut *records;
         let connection = origins.entry(origin).or_default().connections.entry(client).or_default();

@@ -85,7 +85,7 @@ struct SlotCell(Mutex<SlotReplication>);
 /// The replicas of one slot that this node owns.
 #[derive(Debug, Default)]
 struct SlotReplication {
-    streams: SmallVec<[AttachedStream; 1]>,
+    streams: SmallVec<AttachedStream, 1>,
     /// The slot's *term*: the slot's epoch at the time when this node began to replicate it to its current replicas. Each record
     /// carries the term, so that a replica can skip records from other terms.
     term: Epoch,

@@ -165,6 +165,8 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
     let mut state_changes = node.slots.state_changes();
     let mut is_due = false;
     let mut is_woken = false;
+    let mut is_refused = false;
+    let mut will_be_admitted = false;
     let mut next_check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.slots.holds(slot)
@@ -174,31 +176,27 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
         && node.memory.commands.databases.current(request.db) == request.db
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
-        let mut will_be_admitted = false;
-        if is_due {
-            match admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()) {
-                Ok(()) => {
-                    (is_due, is_woken) = (false, false);
-                    retry(node, waiter);
-                }
-                Err(Refusal::NotRun(NotRun::Stalled(stall))) => {
-                    will_be_admitted = stall.ends_by_itself(node.network.has_namenode())
-                }
-                Err(_) => {}
-            }
+        if is_due && !is_refused {
+            let tried = admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ())
+                .and_then(|()| retry(node, waiter));
+            is_refused = tried.is_err();
+            (is_due, is_woken) = (is_refused, is_woken && is_refused);
+            will_be_admitted = matches!(tried, Err(Refusal::NotRun(NotRun::Stalled(stall)))
+                if stall.ends_by_itself(node.network.has_namenode()));
         }
         // An element may have come in time, and backpressure has kept it from this request. A faulty disk's backpressure may never end.
         let is_delayed = is_woken && will_be_admitted && !has_disk_fault(node);
         tokio::select! {
             biased;
+            // A refused request does not try again here: each try wakes the whole queue, which would never come to rest.
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
             () = &mut timeout, if !is_delayed => break,
             () = request.cancellation.cancelled() => break,
-            _ = state_changes.changed() => {}
+            _ = state_changes.changed() => is_refused = false,
             // The request may wait for read leases too, if it was not admitted.
-            _ = changes.changed(), if is_due => {}
+            _ = changes.changed(), if is_due => is_refused = false,
             () = &mut next_check => {
-                is_due = true;
+                (is_due, is_refused) = (true, false);
                 next_check.set(tokio::time::sleep(CHECK_INTERVAL));
             }
         }
@@ -257,7 +255,7 @@ async fn end_wait(
     };
     let deadline =
         || if request.cancellation.is_cancelled() || request.lacks_lease() { 0 } else { u64::MAX };
-    match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
+    match offload::run(node, call, Slots::from([slot]), deadline).await {
         // An offloaded command has waited for its hold already.
         Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::already_released(
             node.blocked.share(request.spec, done.into()),
@@ -344,7 +342,7 @@ impl Drop for WaiterGuard<'_> {
         if let WaiterState::Offloaded = state {
             let mut keys = self.node.blocked.end_offload(self.waiter.slot);
             keys.extend(self.waiter.request.keys());
-            serve_keys(self.node, keys.into_iter().collect());
+            let _ = serve_keys(self.node, keys.into_iter().collect());
             self.node.slots.resume(self.waiter.slot, PauseMode::All);
         }
     }

@@ -14,7 +14,7 @@ use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
 
 /// Slots of a command, in ascending order without duplicates.
-pub(crate) type Slots = SmallVec<[Slot; 2]>;
+pub(crate) type Slots = SmallVec<Slot, 2>;
 
 /// One attempt to run a command.
 #[derive(Clone, Copy)]

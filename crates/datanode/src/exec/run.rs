@@ -194,7 +194,7 @@ pub(crate) fn locate_keys(
 
 /// Prefetches the keys of a command such as MGET, so that their cache misses overlap.
 pub(crate) fn prefetch_keys(node: &Node, spec: &Spec, db: Db, args: Args<'_>) {
-    let keys: SmallVec<[_; PREFETCHED_KEYS_MAX]> = locate_keys(node, spec, db, args).collect();
+    let keys: SmallVec<_, PREFETCHED_KEYS_MAX> = locate_keys(node, spec, db, args).collect();
     prefetch(node, keys.iter().copied());
 }
 

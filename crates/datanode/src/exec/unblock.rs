@@ -9,7 +9,7 @@ use annulet_resp::Reply;
 use annulet_store::KeyChange;
 use bytes::BytesMut;
 
-use super::admission::admit;
+use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, RequestHead, is_null};
 use super::locked_slots::LockedSlots;
 use crate::blocked_clients::{BlockedRequest, DbKey, SharedCompletion, Waiter, WaiterState};
@@ -62,21 +62,23 @@ pub(super) fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) ->
 /// Serves the requests that are blocked on keys that have changed. No slot may be locked.
 #[inline(never)]
 pub(super) fn serve(node: &Node, changes: Vec<KeyChange>) {
-    serve_keys(node, node.blocked.awaited(changes).into());
+    let _ = serve_keys(node, node.blocked.awaited(changes).into());
 }
 
-/// Tries a request, after those that arrived earlier if it would take an element from them.
-pub(super) fn retry(node: &Node, waiter: &Waiter) {
+/// Tries a request, after those that arrived earlier if it would take an element from them. Fails if one of them is not admitted.
+pub(super) fn retry(node: &Node, waiter: &Waiter) -> Result<(), Refusal> {
     let mut keys = VecDeque::new();
     if waiter.request.spec.takes_awaited() {
         keys.extend(waiter.request.keys());
     } else if !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
         try_serve(node, waiter, None, &mut keys);
     }
-    serve_keys(node, keys);
+    serve_keys(node, keys)
 }
 
-pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
+/// Serves the queues of `keys`. Returns why a request was not admitted. Its task and those behind it have then been woken.
+pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> Result<(), Refusal> {
+    let mut outcome = Ok(());
     while let Some(key) = keys.pop_front() {
         let mut last = None;
         let mut step = QueueStep::Next;
@@ -91,7 +93,11 @@ pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
                 _ => waiter.wake.notify_one(),
             }
         }
+        if let QueueStep::WakeAll(refusal) = step {
+            outcome = Err(refusal);
+        }
     }
+    outcome
 }
 
 /// How to go on in the queue of a key.
@@ -102,7 +108,7 @@ enum QueueStep {
     /// Nothing is left for later requests.
     Stop,
     /// The slot is unavailable: the tasks of all requests try again when that has changed.
-    WakeAll,
+    WakeAll(Refusal),
 }
 
 /// Tries to serve a request in the queue of `key`. Adds the keys that it changes to `keys`.
@@ -134,9 +140,12 @@ fn try_serve(
         attempt = run(locked, &waiter.request);
         key.is_some_and(|(_, key)| locked.context(&call).exists(key))
     });
-    let Ok(has_more) = tried else {
-        waiter.wake.notify_one();
-        return QueueStep::WakeAll;
+    let has_more = match tried {
+        Ok(has_more) => has_more,
+        Err(refusal) => {
+            waiter.wake.notify_one();
+            return QueueStep::WakeAll(refusal);
+        }
     };
     // The state has been locked throughout, so no other thread has seen it between the run and this line.
     *state = match attempt {

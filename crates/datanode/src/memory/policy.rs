@@ -217,7 +217,10 @@ impl Facts {
             return self.falling_limit().min(system_limit).max(goal);
         }
         if self.has_urgent_defrag_ended && self.may_lower_limit() {
-            return EVICTION.of(usage.bytes().min(usage.max)).max(self.limit_min());
+            // Writes wait during each pass, so the step grows with the holes that have outlasted this one.
+            let bytes = usage.bytes().min(usage.max);
+            let step = EVICTION.margin(bytes).max(machine.fragmentation_bytes / 4);
+            return bytes.saturating_sub(step).max(self.limit_min());
         }
         // The margin keeps the machine from being full again at once.
         let room = system_limit.saturating_sub(machine.resident_bytes + RESERVE.of(goal));

@@ -82,7 +82,7 @@ pub(crate) enum DeferReason {
 /// Later commands of the batch must not run on these slots, even if the slots become available. Otherwise they would overtake the
 /// earlier command.
 #[derive(Debug, Default)]
-pub(crate) struct DeferredSlots(SmallVec<[(Slot, DeferReason); 4]>);
+pub(crate) struct DeferredSlots(SmallVec<(Slot, DeferReason), 4>);
 
 impl DeferredSlots {
     /// Checks whether an earlier command of the same forwarded batch could not run on one of `slots`. If so, returns the reason, which
@@ -186,7 +186,7 @@ pub(crate) fn run_frames(
     is_full: impl Fn() -> bool,
 ) -> usize {
     let mut parsed = ParsedCommands::take();
-    let mut frames = SmallVec::<[_; PREFETCHED_KEYS_MAX]>::new();
+    let mut frames = SmallVec::<_, PREFETCHED_KEYS_MAX>::new();
     let mut end = 0;
     while frames.len().max(parsed.key_count()) < PREFETCHED_KEYS_MAX
         && let Decoded::Frame { frame, length } = ForwardRequest::decode(&input[end..])

@@ -102,6 +102,7 @@ async fn answer_link(
         deferred.follow(socket.output.len());
         let has_room_again = full && !is_full(node, socket.output.len(), deferred);
         let more = has_more || has_room_again || !full && missing.is_none();
+        let silent_at_ms = link_clock.heard_at_ms() + UNREAD_TIMEOUT.as_millis() as u64;
         let has_held = deferred.held.borrow().len() > 0;
         tokio::select! {
             biased;
@@ -124,6 +125,10 @@ async fn answer_link(
             () = tokio::task::yield_now(), if more => {}
             // In a block, so that the timer is not created while the condition is false.
             () = async { tokio::time::sleep(UNREAD_TIMEOUT).await }, if !socket.output.is_empty() => {
+                return Err(LinkError::NotReading(UNREAD_TIMEOUT));
+            }
+            // A node that waits for an answer sends probes. One that is silent would never fetch its answers.
+            () = async { tokio::time::sleep(notify::until(silent_at_ms)).await }, if !full && !deferred.parked.is_empty() => {
                 return Err(LinkError::NotReading(UNREAD_TIMEOUT));
             }
         }

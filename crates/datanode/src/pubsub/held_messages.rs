@@ -44,7 +44,7 @@ struct MessageQueue {
 #[derive(Debug)]
 struct MessageGroup {
     ticket: Ticket,
-    slots: SmallVec<[Slot; 4]>,
+    slots: SmallVec<Slot, 4>,
     messages: Vec<Publication>,
     bytes: usize,
     _pending: Option<PendingMessagesGuard>,
@@ -144,7 +144,7 @@ impl PubSub {
             messages.into_iter().for_each(|message| self.publish_now(message));
             return ticket;
         }
-        let slots: SmallVec<_> = slots.collect();
+        let slots: SmallVec<_, _> = slots.collect();
         let bytes = messages.iter().map(|it| size_of_val(it) + it.channel.len() + it.text.len());
         let bytes = size_of::<MessageGroup>() + bytes.sum::<usize>();
         let mut queue = held.queue.lock();

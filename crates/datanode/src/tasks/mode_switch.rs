@@ -204,7 +204,7 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         measured.has_hidden_keys |= stats.database(new).keys > 0;
         measured.keys += stats.database(old).keys;
         has_volatile_keys |= stats.database(old).expires > 0;
-        let mut next = Some(0).filter(|_| stats.database(old).keys > 0);
+        let mut next = (stats.database(old).keys > 0).then_some(0);
         while let Some(position) = next {
             let mut guard = copy::lock(node, slot).await?;
             next = guard.entries().measure(old, position, |key, size| {

@@ -38,6 +38,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         expiry_grace: ExpiryGrace::default(),
         shared_eviction: SharedEviction::default(),
         written_bytes: 0,
+        was_growth_internal: false,
         wanted_until_ms: 0,
         prefault: None,
         prefaulted_bytes: 0,
@@ -67,6 +68,7 @@ struct Reclaimer<'n> {
     shared_eviction: SharedEviction,
     /// The node's written bytes in the previous round.
     written_bytes: u64,
+    was_growth_internal: bool,
     wanted_until_ms: u64,
     prefault: Option<JoinHandle<()>>,
     /// The bytes of the keys at the latest prefault, or their lowest value since.
@@ -117,7 +119,9 @@ impl Reclaimer<'_> {
         let is_internal = memory.has_imported.swap(false, Relaxed)
             || self.node.slots.keyspace().copy_bytes() > 0
             || self.node.lifecycle.is_loading();
-        if self.written_bytes > before && !is_internal {
+        // The flag may have been set in the previous round, just before the bytes were counted.
+        let was_internal = std::mem::replace(&mut self.was_growth_internal, is_internal);
+        if self.written_bytes > before && !is_internal && !was_internal {
             self.wanted_until_ms = now_ms + WANTED_MS;
         }
         memory.are_keys_wanted.store(now_ms < self.wanted_until_ms, Relaxed);

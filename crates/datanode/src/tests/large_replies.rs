@@ -111,6 +111,32 @@ async fn a_write_that_copies_a_large_value_waits_for_room_before_it_runs() {
 }
 
 #[tokio::test]
+async fn blocked_clients_behind_one_that_waits_for_room_come_to_rest() {
+    let member = member_in_a_small_container();
+    let job = large_job();
+    let mut clients = Vec::new();
+    for command in ["BLMOVE b {b}other LEFT LEFT 0", "BLPOP b 0", "BLPOP b 0"] {
+        let mut client = Wire::to(&member.client).await;
+        check(&mut client, &[(command, "")]).await;
+        clients.push(client);
+        member.waits(clients.len() as u64).await;
+    }
+    let room = take_all_room(&member);
+    let mut other = Wire::to(&member.client).await;
+    check(&mut other, &[(&format!("RPUSH b {job} x y"), ":3\r\n")]).await;
+    until_stalled(&member).await;
+    for _ in 0..20 {
+        check(&mut other, &[("LLEN b", ":3\r\n")]).await;
+    }
+    let tries = stats::get(&member.node.stats.stalls[Stall::ReplyRoom as usize]);
+    assert!(tries < 100, "{tries} tries");
+    free(&member, room);
+    clients[0].receives(bulk(&job).as_bytes()).await;
+    clients[1].receives(b"*2\r\n$1\r\nb\r\n$1\r\nx\r\n").await;
+    clients[2].receives(b"*2\r\n$1\r\nb\r\n$1\r\ny\r\n").await;
+}
+
+#[tokio::test]
 async fn a_script_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     let member = member_in_a_small_container();
     let mut other = Wire::to(&member.client).await;

@@ -115,7 +115,7 @@ impl CompressionState {
     pub(crate) fn try_promote(&self, coldness: i64, bytes: u64) -> bool {
         coldness < self.hot_below.load(Relaxed)
             && (self.promotion_credit)
-                .fetch_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes.max(1)))
+                .try_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes.max(1)))
                 .is_ok()
     }
 

@@ -6,6 +6,8 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 
+use tikv_jemalloc_ctl::Name;
+
 /// The minimum alignment of every size class.
 const QUANTUM_BYTES: usize = 8;
 /// log2 of the number of size classes in each doubling.
@@ -94,6 +96,18 @@ pub const fn class_bytes(size: usize) -> usize {
         1 << ((size | QUANTUM_BYTES << LG_CLASSES_PER_DOUBLING).ilog2() - LG_CLASSES_PER_DOUBLING)
     };
     (size + step - 1) & !(step - 1)
+}
+
+/// Returns jemalloc's setting of how long freed pages are kept for new allocations, in milliseconds, and the value that it had when
+/// the process started. There is one arena (`.cargo/config.toml`).
+///
+/// # Errors
+/// Only for an empty name, so never.
+pub fn decay_settings() -> tikv_jemalloc_ctl::Result<[Name<'static, isize>; 2]> {
+    // SAFETY: jemalloc documents both keys with the type `ssize_t`. They take any value or return an error, and lock what they change.
+    unsafe {
+        Ok([Name::from_c_str(c"arena.0.dirty_decay_ms")?, Name::from_c_str(c"opt.dirty_decay_ms")?])
+    }
 }
 
 #[cfg(test)]

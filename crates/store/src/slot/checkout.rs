@@ -142,9 +142,8 @@ impl<'k, S> SlotGuard<'k, S> {
                 slot.table_address.set(&slot.tables);
                 // `Keyspace::expire_promptly` may have asked for a scan meanwhile.
                 let hint = owned.next_expiry.load(Relaxed);
-                let _ = slot
-                    .next_expiry
-                    .fetch_update(Relaxed, Relaxed, |old| (old != 0).then_some(hint));
+                let _ =
+                    slot.next_expiry.try_update(Relaxed, Relaxed, |old| (old != 0).then_some(hint));
                 if checkout.stops_export {
                     slot.stop_export();
                 }

@@ -194,7 +194,7 @@ impl ServedCounts<'_> {
     fn groups(&self, db: Db, excluded: &SlotSet) -> impl Iterator<Item = KeyCounts> {
         self.counters.database(db).into_iter().flat_map(|database| {
             let words = self.slots.served.words().iter().zip(excluded.words());
-            let groups = database.groups.iter().zip(database.slots.chunks_exact(GROUP_SLOTS));
+            let groups = database.groups.iter().zip(database.slots.as_chunks::<GROUP_SLOTS>().0);
             groups.zip(words).map(|((group, slots), (served, excluded))| {
                 if served & excluded == 0 {
                     return load(group);

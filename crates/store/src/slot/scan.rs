@@ -259,7 +259,7 @@ impl ScanBlock {
     ///
     /// A hashbrown search starts at the home bucket and probes groups of buckets at growing distances, up to the first
     /// group with an empty bucket. This probes the groups of all home buckets of the block together.
-    fn candidates(&self, controls: &[u8]) -> SmallVec<[Candidate; STEP_BUCKETS_MAX]> {
+    fn candidates(&self, controls: &[u8]) -> SmallVec<Candidate, STEP_BUCKETS_MAX> {
         let candidate = |bucket| Candidate { bucket, hash: 0 };
         let mut found = SmallVec::new();
         if self.buckets <= STEP_BUCKETS_MAX {

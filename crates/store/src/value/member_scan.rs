@@ -28,11 +28,11 @@ fn place_at(position: u64) -> u64 {
 
 impl<const VALUES: bool> PagedTable<VALUES> {
     /// Returns the rows from `position` to the end of its page, in order, and the first position of the next page.
-    fn step(&self, position: u64) -> (SmallVec<[(u64, Row<'_>); 48]>, Option<u64>) {
+    fn step(&self, position: u64) -> (SmallVec<(u64, Row<'_>), 48>, Option<u64>) {
         let (page, end) = self.page_at(place_at(position));
         let rows = page.rows::<VALUES>();
         let rows = rows.map(|row| (position_of(place(member_hash(row.key))), row));
-        let mut rows: SmallVec<_> = rows.filter(|(at, _)| *at >= position).collect();
+        let mut rows: SmallVec<_, _> = rows.filter(|(at, _)| *at >= position).collect();
         rows.sort_unstable_by_key(|(at, _)| *at);
         (rows, end.map(position_of))
     }

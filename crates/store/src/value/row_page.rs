@@ -81,14 +81,14 @@ impl Page {
         &self,
         is_high: impl Fn(&[u8]) -> bool,
     ) -> (Page, Page, usize) {
-        let mut parts: [(SmallVec<[u8; 2048]>, Vec<ExternalBytes>); 2] = Default::default();
+        let mut parts: [(SmallVec<u8, 2048>, Vec<ExternalBytes>); 2] = Default::default();
         let mut rows = self.rows::<VALUES>();
         let mut high = 0;
         while let Some((row, bytes, own)) = rows.next_packed() {
             let is_high = is_high(row.key);
             high += usize::from(is_high);
             let part = &mut parts[usize::from(is_high)];
-            part.0.extend_from_slice(bytes);
+            part.0.extend_from_slice_copy(bytes);
             part.1.extend_from_slice(own);
         }
         let [low, upper] = parts.map(|(rows, own)| Page::new(&rows, own));

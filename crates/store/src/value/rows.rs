@@ -237,7 +237,7 @@ impl<'v, const VALUES: bool> Iterator for Rows<'v, VALUES> {
 /// A change of packed rows: replaces a range of bytes, and a range of the separate allocations.
 pub(super) struct Splice {
     pub(super) at: Range<usize>,
-    pub(super) bytes: SmallVec<[u8; 128]>,
+    pub(super) bytes: SmallVec<u8, 128>,
     pub(super) own_at: Range<usize>,
     pub(super) own: Vec<ExternalBytes>,
 }
@@ -283,11 +283,11 @@ impl Splice {
         let start = found.bytes.start;
         let body = found.head.body;
         let had = if found.row.deadline.is_some() { DEADLINE_BYTES } else { 0 };
-        let mut bytes = SmallVec::from_slice(&rows.bytes[start..body - had]);
+        let mut bytes = SmallVec::from(&rows.bytes[start..body - had]);
         bytes[0] &= !HAS_DEADLINE;
         if let Some(deadline) = deadline {
             bytes[0] |= HAS_DEADLINE;
-            bytes.extend_from_slice(&deadline.0.to_le_bytes());
+            bytes.extend_from_slice_copy(&deadline.0.to_le_bytes());
         }
         let own_at = found.own.start..found.own.start;
         Splice { at: start..body, bytes, own_at, own: Vec::new() }
@@ -314,15 +314,15 @@ impl Splice {
                 length => {
                     splice
                         .bytes
-                        .extend_from_slice(&[LONG_LENGTH + (length >> 8) as u8, length as u8]);
+                        .extend_from_slice_copy(&[LONG_LENGTH + (length >> 8) as u8, length as u8]);
                 }
             }
         }
         if let Some(deadline) = row.deadline {
-            splice.bytes.extend_from_slice(&deadline.0.to_le_bytes());
+            splice.bytes.extend_from_slice_copy(&deadline.0.to_le_bytes());
         }
         for part in parts.into_iter().flatten().filter(|part| part.len() <= inline_bytes_max) {
-            splice.bytes.extend_from_slice(part);
+            splice.bytes.extend_from_slice_copy(part);
         }
         splice
     }

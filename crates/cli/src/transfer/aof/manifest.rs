@@ -50,7 +50,11 @@ fn parse(text: &str) -> Result<Vec<Vec<u8>>, String> {
         }
         let words = split_line(line.as_bytes()).unwrap_or_default();
         let field = |name: &str| {
-            let pair = words.chunks_exact(2).find(|it| it[0].eq_ignore_ascii_case(name.as_bytes()));
+            let pair = words
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .find(|it| it[0].eq_ignore_ascii_case(name.as_bytes()));
             pair.map(|it| &it[1][..])
         };
         let name = field("file").filter(|name| !name.contains(&b'/')).map(<[u8]>::to_vec);

@@ -146,7 +146,7 @@ fn listed_files(path: &Path) -> CliResult<Option<Vec<PathBuf>>> {
         return Err(only_a_part(path, Some(directory)));
     }
     if PART_SUFFIXES.iter().any(|suffix| real.to_string_lossy().ends_with(suffix)) {
-        return Err(only_a_part(path, Some(directory).filter(|_| !manifests.is_empty())));
+        return Err(only_a_part(path, (!manifests.is_empty()).then_some(directory)));
     }
     Ok(None)
 }

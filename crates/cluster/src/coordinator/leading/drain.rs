@@ -41,7 +41,12 @@ pub(crate) fn begin_drain(
     cluster.put_member(&info, stay);
     let node = &info.node;
     let slots = cluster.slots.owned(id);
-    cluster.log_info(match cluster.evicted_by_drain(id) {
+    let evicted_bytes = cluster.evicted_by_drain(id);
+    if evicted_bytes > 0 {
+        // Evicted keys do not return if the drain is cancelled, so it must not begin on outdated sizes.
+        cluster.members.values_mut().for_each(|it| it.has_reported_load = false);
+    }
+    cluster.log_info(match evicted_bytes {
         0 => format!("{node}: draining; {slots} slots to migrate"),
         bytes => format!(
             "{node}: draining; {slots} slots to migrate, and about {} MB of keys will be evicted: the other nodes are full",

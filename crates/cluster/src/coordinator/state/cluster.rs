@@ -184,7 +184,8 @@ impl Cluster {
         members.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns whether the room for a drain is unknown, because a member has just connected and has sent no heartbeat yet.
+    /// Returns whether the room for a drain is unknown, because a member has sent no heartbeat since it connected, or since a drain
+    /// began that will evict keys.
     pub(crate) fn is_drain_room_unknown(&self) -> bool {
         // A silent member is awaited only until it is probed, and the drain then goes on without its sizes. An answer makes the member
         // reachable again, but it may never send a heartbeat, for example while its disk hangs.

@@ -58,7 +58,7 @@ pub(crate) const RPUSHX: Spec = Spec {
 };
 
 fn push(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: ListEnd) -> Outcome {
-    let members: SmallVec<[&[u8]; 8]> = args.iter().skip(2).collect();
+    let members: SmallVec<&[u8], 8> = args.iter().skip(2).collect();
     let members = ByteStrings::Given(&members);
     let len = cx.edit::<List>(args.at(1))?.apply(match end {
         ListEnd::Left => ListEdit::PushFront(members),

@@ -125,7 +125,7 @@ fn add(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         return other("ERR INCR option supports a single increment-element pair");
     }
     let pairs = (at..args.len()).step_by(2).map(|at| Ok((score(args.at(at))?, args.at(at + 1))));
-    let pairs: SmallVec<[(f64, &[u8]); 4]> = pairs.collect::<Result<_, Error>>()?;
+    let pairs: SmallVec<(f64, &[u8]), 4> = pairs.collect::<Result<_, Error>>()?;
     run(cx, args.at(1), &options, &pairs, reply)
 }
 

@@ -110,7 +110,7 @@ pub(crate) const BZMPOP: Spec = Spec {
 const SCORE_BYTES_MAX: usize = 40;
 
 /// Members with their scores. One short member needs no allocation.
-type PoppedMembers = SmallVec<[(SmallVec<[u8; 48]>, f64); 1]>;
+type PoppedMembers = SmallVec<(SmallVec<u8, 48>, f64), 1>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PopSide {
@@ -143,7 +143,7 @@ fn take(
     let mut set = cx.edit::<SortedSet>(key)?;
     let len = set.view().len();
     let count = count.min(len);
-    let owned = |(member, score): (&[u8], f64)| (SmallVec::from_slice(member), score);
+    let owned = |(member, score): (&[u8], f64)| (SmallVec::from(member), score);
     let taken: PoppedMembers = match side {
         PopSide::Min => set.view().range(0..count).map(owned).collect(),
         PopSide::Max => set.view().range(len - count..len).rev().map(owned).collect(),

@@ -51,7 +51,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let step = cx.stream_node_max_entries();
     let mut stream = cx.edit::<Stream>(key)?;
     let id = id.after(stream.view().last_id(), now)?;
-    let fields: SmallVec<[&[u8]; 16]> = (fields..args.len()).map(|at| args.at(at)).collect();
+    let fields: SmallVec<&[u8], 16> = (fields..args.len()).map(|at| args.at(at)).collect();
     stream.apply(StreamEdit::Add { id, fields: StreamFields::given(&fields) });
     if let Some(last) = trimming.last_to_trim(stream.view(), step) {
         stream.remove(stream.view().about_before(last), StreamEdit::Trim { last });

@@ -131,7 +131,10 @@ impl Forecaster {
         for (cache, bytes) in self.simulation.caches.iter_mut().zip(round.room.capacities) {
             cache.capacity_bytes = bytes;
         }
-        round.events.iter().for_each(|event| self.apply(event));
+        for event in &round.events {
+            self.apply(event);
+            annulet_net::task::pace();
+        }
 
         let was_warm = self.warm_reads[PRESENT_SIZE].is_some();
         if round.flushed != 0 && self.simulation.flush(round.flushed) {

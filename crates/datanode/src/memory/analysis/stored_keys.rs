@@ -45,7 +45,7 @@ pub(super) fn draw(memory: &Memory) -> StoredKeys {
         let bytes = entries.entry_bytes() + entries.saved_bytes();
         let is_visible =
             |db: &Db| entries.len(*db) > 0 && memory.commands.databases.current(*db) == *db;
-        let databases = || SmallVec::<[Db; 8]>::from_iter(Db::all().filter(is_visible));
+        let databases = || SmallVec::<Db, 8>::from_iter(Db::all().filter(is_visible));
         (bytes > 0).then(|| (slot, entries.total_len() as f64, bytes, databases()))
     };
     let slots = Vec::from_iter(

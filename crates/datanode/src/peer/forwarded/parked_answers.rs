@@ -28,12 +28,31 @@ impl ParkedAnswers {
         debug_assert!(earlier.is_none(), "a request has two parked answers");
     }
 
-    /// Removes and returns the parked answer to a request, if there is one.
+    /// Removes and returns the parked answer to a request, if there is one. It stays charged until its largest part has been sent, so
+    /// that a node that stops waits for that.
     pub(crate) fn take(&self, id: u64) -> Option<Vec<Bytes>> {
-        self.0.borrow_mut().remove(&id).map(|(frame, _)| frame)
+        let (mut frame, charge) = self.0.borrow_mut().remove(&id)?;
+        let largest = frame.iter_mut().max_by_key(|part| part.len())?;
+        *largest = Bytes::from_owner(Charged { bytes: std::mem::take(largest), _charge: charge });
+        Some(frame)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
     }
 
     pub(super) fn clear(&self) {
         self.0.take();
+    }
+}
+
+struct Charged {
+    bytes: Bytes,
+    _charge: ReplyCharge,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }

@@ -154,7 +154,7 @@ impl ParsedCommand {
     pub(super) fn slots(&self, db: Db, args: Args<'_>) -> Slots {
         match self.first_slot {
             Some(slot) if self.spec.keys.is_single() && self.spec.group != Group::Generic => {
-                Slots::from_buf_and_len([slot; 2], 1)
+                Slots::from([slot])
             }
             _ => slots_of(self.spec, db, args),
         }

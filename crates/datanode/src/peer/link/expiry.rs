@@ -129,6 +129,11 @@ impl ReceiverClock {
         self.heard_ms = link_ms;
     }
 
+    /// Returns when the latest message arrived, in milliseconds since boot.
+    pub(crate) fn heard_at_ms(&self) -> u64 {
+        self.accepted_ms + self.heard_ms
+    }
+
     /// Returns whether the request that has just arrived is too old to run.
     pub(crate) fn has_expired(&self) -> bool {
         self.sent_ms

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Serializes a request or a response.
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("every sequence in a request or response knows its length")
+    postcard::to_vec(value).expect("every sequence in a request or response knows its length")
 }
 
 /// Deserializes a request or a response. Returns `None` unless the bytes are exactly one value of the type.

@@ -385,7 +385,7 @@ impl<O: PartialEq> CommandOrder<O> {
     pub(crate) fn all_unknown(&self, id: FrameId) -> Vec<(usize, SentCommand, bool)> {
         let unsettled = self.all_unsettled(id);
         let writes = unsettled.iter().filter(|(_, sent)| sent.spec.is_write());
-        let written: SmallVec<[Slot; 8]> = writes.map(|(_, sent)| sent.slot).collect();
+        let written: SmallVec<Slot, 8> = writes.map(|(_, sent)| sent.slot).collect();
         let judge =
             |(index, sent): (usize, SentCommand)| (index, sent, !written.contains(&sent.slot));
         unsettled.into_iter().map(judge).collect()
@@ -418,7 +418,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 slot_queue.insert(Rc::new(PendingCommand {
                     reply_index: sent.reply_index,
                     head: RequestHead { spec: sent.spec, db: frame.db, version: frame.version },
-                    slots: SmallVec::from_slice(&[sent.slot]),
+                    slots: SmallVec::from(&[sent.slot]),
                     request: frame.request(index).to_vec(),
                     arrival_ms: sent.arrival_ms,
                 }));

@@ -17,7 +17,7 @@ const WRITTEN_SLOTS_MAX: usize = 8;
 /// nodes to ask.
 pub(crate) struct UnconfirmedWrites {
     /// The slots of the writes. `None` means that the writes may be in any slot.
-    pub(crate) slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
+    pub(crate) slots: Option<SmallVec<Slot, WRITTEN_SLOTS_MAX>>,
     /// The version of the topology (the cluster's members and slot owners) at the first write since the last successful WAIT or WAITAOF.
     /// It is `None` if no write has followed that command.
     pub(crate) since_version: Option<u64>,

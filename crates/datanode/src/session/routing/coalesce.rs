@@ -194,7 +194,7 @@ impl Coalescer {
                 version: frame.version,
                 topology: frame.topology,
                 deadline: first.connection.deadline(frame.since_ms),
-                requests: SmallVec::from_slice(&self.requests[sequences[0].requests.clone()]),
+                requests: SmallVec::from(&self.requests[sequences[0].requests.clone()]),
                 count,
                 timed_since_ms: Cell::new(None),
                 window_bytes: 0,
@@ -254,7 +254,7 @@ pub(super) struct CoalescedFrame {
     topology: u64,
     deadline: u64,
     /// The encoded requests, and their number.
-    requests: SmallVec<[u8; 64]>,
+    requests: SmallVec<u8, 64>,
     count: usize,
     /// The time at which the frame was given to its link, in milliseconds since boot. It is cleared at the first response,
     /// so that the round trip is measured once.
@@ -271,7 +271,7 @@ struct Reader {
     /// The connection's frame that has the reads. Its id is not reused while one of them is unsettled.
     frame: FrameId,
     /// The unsettled reads, in the order of their requests. A reader is removed when it has none.
-    reads: SmallVec<[CoalescedRead; 8]>,
+    reads: SmallVec<CoalescedRead, 8>,
 }
 
 impl Reader {
@@ -310,12 +310,12 @@ struct CoalescedRead {
 impl CoalescedFrame {
     /// Gives the frame to its link. If the link cannot take it, the reads are queued again for a retry.
     pub(super) fn send(self: Rc<Self>, now_ms: u64) {
-        let mut reads = SmallVec::<[u16; 8]>::from_elem(0, self.count);
+        let mut reads: SmallVec<u16, 8> = std::iter::repeat_n(0, self.count).collect();
         for read in self.readers.borrow().iter().flat_map(|reader| &reader.reads) {
             let count = &mut reads[usize::from(read.position)];
             *count = count.saturating_add(1);
         }
-        let duplicates: SmallVec<[_; 8]> = reads.iter().map(|it| (it - 1).to_le_bytes()).collect();
+        let duplicates: SmallVec<_, 8> = reads.iter().map(|it| (it - 1).to_le_bytes()).collect();
         self.timed_since_ms.set(Some(now_ms));
         let handler = Rc::clone(&self) as Rc<dyn ResponseHandler>;
         let sent = self.link.ask((handler, 0), now_ms, self.deadline, |id, out| {
@@ -350,7 +350,7 @@ impl CoalescedFrame {
             self.link.queue_delay.add_sample(sent_ms, received_ms);
         }
         // Each result, with the number of reads that have got its reply.
-        let mut results: SmallVec<[_; 4]> = response.results().map(|it| (it, 0_u32)).collect();
+        let mut results: SmallVec<_, 4> = response.results().map(|it| (it, 0_u32)).collect();
         results.resize(self.count, (ForwardResult::Malformed, 0));
         readers.retain_mut(|Reader { connection, frame: id, reads }| {
             let mut order = connection.order();

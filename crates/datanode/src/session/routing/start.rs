@@ -93,7 +93,7 @@ fn run_behind_replies(
     slots: &[Slot],
 ) -> Result<(), NotRun> {
     let call = &Call { priority: ReplyPriority::Early, ..*call };
-    let mut held: Option<(HeldRequest<'_>, Hold, SmallVec<[u8; 64]>)> = None;
+    let mut held: Option<(HeldRequest<'_>, Hold, SmallVec<u8, 64>)> = None;
     let result = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
         let executed = run::execute_buffered(node, call, slots, out, connection.session.version)?;
@@ -104,7 +104,7 @@ fn run_behind_replies(
             ReplyState::Held(report, hold) => {
                 connection.shared.record(call.spec, report, &out[start..]);
                 let request = held_request(&connection.shared, request, report);
-                held = Some((request, hold.clone(), SmallVec::from_slice(&out[start..])));
+                held = Some((request, hold.clone(), SmallVec::from(&out[start..])));
                 out.truncate(start);
             }
         }

@@ -34,7 +34,7 @@ struct KeySamples {
     calls: u64,
     db: Db,
     slot: Slot,
-    key: SmallVec<[u8; KEY_BYTES_MAX]>,
+    key: SmallVec<u8, KEY_BYTES_MAX>,
     is_cut: bool,
 }
 
@@ -64,7 +64,7 @@ impl HotKeys {
         }
         if votes > 0 {
             let is_cut = key.len() > KEY_BYTES_MAX;
-            let key = SmallVec::from_slice(&key[..key.len().min(KEY_BYTES_MAX)]);
+            let key = SmallVec::from(&key[..key.len().min(KEY_BYTES_MAX)]);
             group.push(KeySamples { hash, votes, count: 1, calls, db, slot, key, is_cut });
         }
     }

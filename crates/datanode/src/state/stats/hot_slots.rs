@@ -45,7 +45,7 @@ struct SlotSamples {
     /// The number of calls that the samples stand for.
     calls: u64,
     /// The candidate of a Boyer-Moore majority vote, and its lead in calls.
-    key: SmallVec<[u8; KEY_BYTES_MAX]>,
+    key: SmallVec<u8, KEY_BYTES_MAX>,
     key_votes: u64,
 }
 
@@ -67,7 +67,7 @@ impl HotSlots {
             samples.key_votes += calls;
         } else {
             if calls > samples.key_votes {
-                samples.key = SmallVec::from_slice(key);
+                samples.key = SmallVec::from(key);
             }
             samples.key_votes = samples.key_votes.abs_diff(calls);
         }

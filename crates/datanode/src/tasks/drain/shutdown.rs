@@ -147,7 +147,7 @@ pub(crate) async fn until_sentinel_clients_switched(node: &Node) {
 /// Closes the client ports, and each connection after the replies to its present pipeline. Connections with blocking commands
 /// are closed first, and these commands are cancelled without a reply. Then delivers the queued messages.
 ///
-/// The last replies and the messages may each take `drain_timeout_s`. That includes the replies that other nodes still have to fetch.
+/// The last replies and the messages may together take `drain_timeout_s`. That includes the replies that other nodes still have to fetch.
 pub(crate) async fn close_clients(node: &Node) {
     if *node.lifecycle.client_ports.borrow() == ClientPortState::Closed {
         return;
@@ -161,8 +161,9 @@ pub(crate) async fn close_clients(node: &Node) {
     node.clients.stop_all();
     until_none(PIPELINE_GRACE, || node.clients.count_serving()).await;
     node.clients.close_all();
+    let deadline = tokio::time::Instant::now() + timeout;
     until_none(timeout, || node.clients.count() + node.clients.parked_bytes() as usize).await;
-    let _ = tokio::time::timeout(timeout, node.pubsub.broker.flushed()).await;
+    let _ = tokio::time::timeout_at(deadline, node.pubsub.broker.flushed()).await;
     node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
 }
 

@@ -164,7 +164,7 @@ impl<'a> MemoryReservation<'a> {
         }
         let mut granted = 0;
         // The source may have sent any number, so the arithmetic is checked.
-        let outcome = self.node.migration.reserved_bytes.fetch_update(SeqCst, SeqCst, |reserved| {
+        let outcome = self.node.migration.reserved_bytes.try_update(SeqCst, SeqCst, |reserved| {
             let left = limit.checked_sub(used)?.checked_sub(reserved)?.checked_sub(needed)?;
             granted = needed + spare.min(left);
             Some(reserved + granted)

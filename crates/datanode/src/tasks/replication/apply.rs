@@ -70,7 +70,7 @@ pub(super) fn try_pin_inputs(
 pub(super) fn prefetch(node: &Node, input: &[u8]) -> usize {
     let keyspace = node.slots.keyspace();
     let mut rest = input;
-    let mut keys = SmallVec::<[(Slot, KeyHash); PREFETCHED_RECORDS]>::new();
+    let mut keys = SmallVec::<(Slot, KeyHash), PREFETCHED_RECORDS>::new();
     for _ in 0..PREFETCHED_RECORDS {
         let Ok(Record { slot, body, .. }) = Record::decode(&mut rest) else { break };
         keyspace.prefetch_slot(slot);

@@ -202,7 +202,7 @@ async fn an_offloaded_write_fails_if_its_slot_falls_below_min_replicas_to_write_
     let completion = loop {
         let call =
             OwnedCall::new(head_of("EVAL"), OwnedArgs::from_iter(["EVAL", script, "1", KEY]));
-        let mut running = pin!(offload::run(node, call, Slots::from_slice(&[slot()]), || u64::MAX));
+        let mut running = pin!(offload::run(node, call, Slots::from([slot()]), || u64::MAX));
         let raise_minimum = until("the script runs", || {
             // The lock delays the check-in.
             let guard = node.slots.keyspace().lock(slot());

@@ -108,10 +108,7 @@ impl OutputQueue {
     }
 
     /// Returns the slices for one write, in order; `output` comes last.
-    pub(super) fn slices<'a>(
-        &'a self,
-        output: &'a BytesMut,
-    ) -> SmallVec<[IoSlice<'a>; SLICES_MAX]> {
+    pub(super) fn slices<'a>(&'a self, output: &'a BytesMut) -> SmallVec<IoSlice<'a>, SLICES_MAX> {
         let segments = self.segments.iter().map(Segment::rest);
         segments.chain([&output[..]]).take(SLICES_MAX).map(IoSlice::new).collect()
     }

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use super::page::MEMBERS_MAX;
 
 /// The scores of one page, in ascending order.
-type Scores = SmallVec<[u64; MEMBERS_MAX]>;
+type Scores = SmallVec<u64, MEMBERS_MAX>;
 
 /// Bytes after the scores of a column.
 const FOOTER_BYTES: usize = size_of::<u64>() + 2;
@@ -98,14 +98,14 @@ impl<'a> ScoreColumn<'a> {
 /// The scores of a page during a change. They are recompressed only when a new score does not fit the column's format.
 #[derive(Default)]
 pub(super) struct ColumnBuffer {
-    bytes: SmallVec<[u8; MEMBERS_MAX * size_of::<u64>() + FOOTER_BYTES]>,
+    bytes: SmallVec<u8, { MEMBERS_MAX * size_of::<u64>() + FOOTER_BYTES }>,
     len: usize,
 }
 
 impl ColumnBuffer {
     /// Copies a column of `len` scores into an empty buffer. Not a constructor, since the buffer is expensive to move.
     pub(super) fn load(&mut self, column: ScoreColumn<'_>, len: usize) {
-        self.bytes.extend_from_slice(column.bytes);
+        self.bytes.extend_from_slice_copy(column.bytes);
         self.len = len;
     }
 
@@ -124,7 +124,7 @@ impl ColumnBuffer {
             && let Some(units) = column.units(score)
         {
             let width = usize::from(column.width);
-            self.bytes.insert_from_slice(index * width, &units.to_le_bytes()[..width]);
+            self.bytes.insert_from_slice_copy(index * width, &units.to_le_bytes()[..width]);
             self.len += 1;
         } else {
             let mut scores = self.scores();

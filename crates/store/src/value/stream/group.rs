@@ -160,7 +160,7 @@ impl StreamGroup {
         let mut deliveries = deliveries.peekable();
         let Some(first) = deliveries.peek() else { return };
         let (consumer, _) = self.consumers.number_or_new(consumer, first.time);
-        let mut new = SmallVec::<[StreamId; 16]>::new();
+        let mut new = SmallVec::<StreamId, 16>::new();
         for StreamDelivery { id, time, count } in deliveries {
             let count = u32::try_from(count).unwrap_or(u32::MAX);
             let before = self.pending.insert(PendingEntry { id, time, count, consumer });

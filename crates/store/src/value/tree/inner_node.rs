@@ -57,10 +57,10 @@ pub(super) struct InnerNode<P: Page> {
     len: usize,
     /// Bytes of all allocations below.
     bytes: usize,
-    lens: SmallVec<[usize; CHILDREN_MAX]>,
+    lens: SmallVec<usize, CHILDREN_MAX>,
     /// The first separator is unused: the separator of the node itself, in its parent, applies instead.
-    separators: SmallVec<[P::Separator; CHILDREN_MAX]>,
-    nodes: SmallVec<[Node<P>; CHILDREN_MAX]>,
+    separators: SmallVec<P::Separator, CHILDREN_MAX>,
+    nodes: SmallVec<Node<P>, CHILDREN_MAX>,
 }
 
 impl<P: Page> InnerNode<P> {

@@ -16,7 +16,7 @@ use crate::util::parse::words;
 const HEADER_BYTES: usize = 5 * 8;
 
 /// The encoded ids of all commands in one forwarded batch. The owner of a slot recognizes retries by these ids.
-pub(crate) type EncodedIds = SmallVec<[u8; 192]>;
+pub(crate) type EncodedIds = SmallVec<u8, 192>;
 
 /// The fields that the ids of all commands in one forwarded batch share. The ids serve to recognize retries.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +50,7 @@ impl IdsHeader {
             .into_iter()
             .chain(indices)
             .chain(retries)
-            .for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+            .for_each(|word| out.extend_from_slice_copy(&word.to_le_bytes()));
         out
     }
 }

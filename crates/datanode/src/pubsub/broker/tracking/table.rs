@@ -13,7 +13,7 @@ const READER_BYTES: usize = 16;
 const HISTORY_MAX: usize = 4096;
 
 /// Client ids, in ascending order.
-type Readers = SmallVec<[u64; 2]>;
+type Readers = SmallVec<u64, 2>;
 
 /// The readers of each key since its last change. Those that have stopped tracking are removed lazily.
 #[derive(Debug, Default)]
