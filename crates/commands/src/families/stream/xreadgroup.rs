@@ -217,7 +217,7 @@ impl DeliveredEntries {
     /// Returns about how many bytes [`Self::write`] writes.
     fn reply_bytes(&self, key: &[u8], stream: StreamView<'_>) -> usize {
         let entries_bytes: usize = match self {
-            // A command that finds nothing must need no credit. Otherwise it could never block.
+            // A command that finds nothing must not wait for room, so that it can block.
             Self::None => return 0,
             Self::New(first, last) => stream.range(*first, *last).map(replies::entry_bytes).sum(),
             Self::Pending(ids) => {

@@ -1,5 +1,5 @@
 //! Counts the memory of the buffers of all clients, and closes the clients that do not read their replies or do not finish their
-//! requests (decisions 0046 and 0075).
+//! requests (decision 0075).
 //!
 //! | The buffers take | What happens |
 //! |---|---|

@@ -161,9 +161,11 @@ pub(crate) async fn close_clients(node: &Node) {
     node.clients.stop_all();
     until_none(PIPELINE_GRACE, || node.clients.count_serving()).await;
     node.clients.close_all();
-    let deadline = tokio::time::Instant::now() + timeout;
-    until_none(timeout, || node.clients.count() + node.clients.parked_bytes() as usize).await;
-    let _ = tokio::time::timeout_at(deadline, node.pubsub.broker.flushed()).await;
+    let sent = async {
+        until_none(timeout, || node.clients.count() + node.clients.parked_bytes() as usize).await;
+        node.pubsub.broker.flushed().await;
+    };
+    let _ = tokio::time::timeout(timeout, sent).await;
     node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
 }
 
