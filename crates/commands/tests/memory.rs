@@ -49,7 +49,9 @@ fn defragmentation_moves_collections_of_all_types_and_changes_none() {
             server.run(&write.replace("NUMBER", &number.to_string()));
         }
         let before = server.run(read);
-        let (mut next, mut steps, mut moved_bytes) = (Some(Default::default()), 0, 0);
+        let mut next = Some(Default::default());
+        let mut steps = 0;
+        let mut moved_bytes = 0;
         while let Some(cursor) = next {
             let step = server.keyspace.lock(Slot::of_key(b"k")).entries().defrag(cursor, 256);
             (next, steps, moved_bytes) = (step.next, steps + 1, moved_bytes + step.bytes);

@@ -15,8 +15,8 @@ static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 /// Returns the bytes that this thread has allocated minus those that it has freed. Wraps around: only differences are
 /// meaningful.
 fn allocated() -> u64 {
-    let (allocated, freed) =
-        (thread::allocatedp::read().unwrap(), thread::deallocatedp::read().unwrap());
+    let allocated = thread::allocatedp::read().unwrap();
+    let freed = thread::deallocatedp::read().unwrap();
     // SAFETY: Both counters belong to this thread, which is running a test and not its destructors.
     unsafe { allocated.get().wrapping_sub(freed.get()) }
 }

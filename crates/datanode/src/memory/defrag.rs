@@ -50,7 +50,8 @@ impl Defrag {
         if self.is_running() {
             return false;
         }
-        let (slots, stats) = (Arc::clone(&memory.slots), Arc::clone(&memory.stats));
+        let slots = Arc::clone(&memory.slots);
+        let stats = Arc::clone(&memory.stats);
         self.is_urgent = is_urgent;
         self.pass = Some(task::blocking(move || {
             let before = process::resident_bytes();
@@ -82,7 +83,8 @@ pub(crate) fn run_pass(slots: &Arc<LocalSlots>, stats: &Arc<Stats>) -> usize {
     while let Some(next) = from {
         // A new thread for each batch: the allocator keeps what a thread has freed for that thread, and would use it
         // for the next entries, wherever in memory it is. It is given back when the thread ends.
-        let (slots, stats) = (Arc::clone(slots), Arc::clone(stats));
+        let slots = Arc::clone(slots);
+        let stats = Arc::clone(stats);
         let packed = task::on_new_thread("annulet-pack", move || run_batch(&slots, &stats, next));
         let Some((entries, next)) = packed else { break };
         total += entries;
@@ -99,7 +101,8 @@ fn run_batch(
     from: (Slot, DefragCursor),
 ) -> (usize, Option<(Slot, DefragCursor)>) {
     let mut old: Vec<DetachedEntries> = Vec::new();
-    let (mut entries, mut bytes) = (0, 0);
+    let mut entries = 0;
+    let mut bytes = 0;
     let mut next = Some(from);
     while let Some((slot, cursor)) = next
         && entries < BATCH_ENTRIES_MAX

@@ -570,10 +570,7 @@ impl FrameHeader {
         }
         // The slots of a malformed request are not known, so that no later one may run.
         indices.for_each(|index| results.set(out, index, ForwardResult::Malformed));
-        debug_assert!(
-            pending.indices.is_sorted_by_key(|(index, _)| *index),
-            "the waiting commands are out of order"
-        );
+        debug_assert!(pending.indices.is_sorted_by_key(|(index, _)| *index), "out of order");
         // The announcement is part of this answer, so the reply cannot be fetched before its hold is released.
         if let Some((index, answer)) = large {
             self.park(node, index, answer, parked, out);

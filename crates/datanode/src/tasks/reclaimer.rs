@@ -130,7 +130,8 @@ impl Reclaimer<'_> {
     }
 
     fn prefault_if_growing(&mut self, facts: &Facts) {
-        let (bytes, max) = (facts.usage.bytes(), facts.usage.max);
+        let bytes = facts.usage.bytes();
+        let max = facts.usage.max;
         self.prefaulted_bytes = self.prefaulted_bytes.min(bytes);
         if bytes > self.prefaulted_bytes + PREFAULT_GROWTH_BYTES
             && (max == 0 || bytes < policy::SPILL.of(max))

@@ -57,7 +57,8 @@ impl Entries<'_> {
         let (number, mut bucket) = parts_of(from.bucket);
         let buckets = self.tables.table(number).map_or(0, |table| table.rows.buckets());
         let end = bucket.saturating_add(buckets_max).min(buckets);
-        let (mut position, mut bytes) = (from.position, 0);
+        let mut position = from.position;
+        let mut bytes = 0;
         while bucket < end && bytes < STEP_BYTES_MAX {
             let entry = self.tables.get_mut(index_of(number, bucket));
             let moved = entry.and_then(|it| Some((moved(it, position, &mut bytes)?, it)));

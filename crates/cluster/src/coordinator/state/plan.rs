@@ -69,7 +69,8 @@ impl Plan {
     /// Returns the draining nodes with the states of their drains.
     pub(crate) fn drains(&self, cluster: &Cluster) -> impl Iterator<Item = (NodeId, Drain)> {
         cluster.draining().into_iter().map(|id| {
-            let (member, unplaced) = (&cluster.members[&id], &self.placement.unplaced);
+            let member = &cluster.members[&id];
+            let unplaced = &self.placement.unplaced;
             let lacks_room =
                 || !unplaced.is_empty() && cluster.held_slots(&id).intersects(unplaced);
             let drain = match member.empty_at_version {

@@ -192,7 +192,9 @@ fn list(
     combine: SetOperation,
 ) -> Outcome {
     let sets = sets(cx, args.iter().skip(1))?;
-    let (mut members, mut bytes, bytes_max) = (Vec::new(), 0, cx.result_bytes_max());
+    let mut members = Vec::new();
+    let mut bytes = 0;
+    let bytes_max = cx.result_bytes_max();
     combine(cx, &sets, &mut |member| {
         members.push(member.to_vec());
         bytes += member.len() as u64 + LISTED_MEMBER_BYTES;
@@ -211,7 +213,8 @@ fn store(
     combine: SetOperation,
 ) -> Outcome {
     let sets = sets(cx, args.iter().skip(2))?;
-    let (mut result, bytes_max) = (Set::default(), cx.result_bytes_max());
+    let mut result = Set::default();
+    let bytes_max = cx.result_bytes_max();
     combine(cx, &sets, &mut |member| {
         result.apply(SetEdit::Add(member));
         result.heap_bytes() <= bytes_max

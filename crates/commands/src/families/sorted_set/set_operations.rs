@@ -266,7 +266,8 @@ impl SetOperationArgs {
         };
         cx.budget(Cost::Lookups(total(InputSet::len)))?;
         cx.budget(Cost::Bytes(total(InputSet::bytes)))?;
-        let (mut result, bytes_max) = (SortedSet::default(), cx.result_bytes_max());
+        let mut result = SortedSet::default();
+        let bytes_max = cx.result_bytes_max();
         let mut add = |score: f64, member: &[u8]| {
             result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
             result.heap_bytes() <= bytes_max

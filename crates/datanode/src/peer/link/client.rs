@@ -466,7 +466,8 @@ impl PeerLink {
             }
             b"LARGE" => {
                 let id = number(args.get(1)?)?;
-                let (index, bytes) = (number(args.get(2)?)?, number(args.get(3)?)?);
+                let index = number(args.get(2)?)?;
+                let bytes = number(args.get(3)?)?;
                 let answer = LargeAnswer { link: Rc::clone(self), id, index, bytes, room: None };
                 let request = self.state.borrow_mut().pending.get_mut(id).map(|request| {
                     request.is_parked = true;

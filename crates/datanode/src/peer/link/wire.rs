@@ -206,7 +206,8 @@ impl<'a> AnswerFrame<'a> {
     /// Returns the last part of an answer without copying its `body`.
     pub(crate) fn last_with(id: u64, body: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
         let mut frame: Vec<Bytes> = body.into_iter().collect();
-        let (id, length) = (id.to_string(), frame.iter().map(Bytes::len).sum::<usize>());
+        let id = id.to_string();
+        let length = frame.iter().map(Bytes::len).sum::<usize>();
         let head =
             format!("*4\r\n$6\r\nANSWER\r\n${}\r\n{id}\r\n$4\r\nlast\r\n${length}\r\n", id.len());
         frame.insert(0, head.into());

@@ -324,7 +324,8 @@ async fn ask(
     // The command may wait for hours, while more clients come and keys take the free memory. So its window is small.
     shared.update_window();
     let window_bytes = shared.frame_window(1).min(LARGE_REPLY_BYTES as u32);
-    let (client, reply_index) = (Rc::clone(shared), command.reply_index);
+    let client = Rc::clone(shared);
+    let reply_index = command.reply_index;
     let on_parked = move |answer| large_reply::fetch(&client, reply_index, 1, answer);
     let answer = long_poll(&route.owner, deadline, is_repeatable, on_parked, |id, out| {
         request_id = id;

@@ -159,22 +159,13 @@ async fn run_parts_until(
     // The memory of the large replies that wait for other parts.
     let mut charges = Vec::<ReplyCharge>::new();
     // Whether other commands may wait for those charges, and whether other fetches may.
-    let (mut delays_commands, mut has_room) = (false, false);
+    let mut delays_commands = false;
+    let mut has_room = false;
     loop {
-        let (window_bytes, priority) = match target {
-            None => (UNLIMITED_WINDOW, ReplyPriority::Urgent),
-            Some(target) => {
-                let owners = shared.node.topology.view().members().len().min(todo.len());
-                // A write that has begun is completed at once. So is a command that has room for which others may wait.
-                let is_urgent = has_room
-                    || delays_commands
-                    || split.head.spec.is_write() && todo.len() < keys.len();
-                shared.update_window();
-                let priority =
-                    if is_urgent { ReplyPriority::Urgent } else { shared.priority(target.index) };
-                (shared.frame_window(owners * shared.waiting()), priority)
-            }
-        };
+        // A write that has begun is completed at once. So is a command that has room for which others may wait.
+        let is_urgent =
+            has_room || delays_commands || split.head.spec.is_write() && todo.len() < keys.len();
+        let (window_bytes, priority) = window_of_parts(shared, target, todo.len(), is_urgent);
         let mut next_keys = doubts.next_keys(&mut todo);
         let owners = sort_by_owner(shared, &mut next_keys, |key| split.slot(key));
         let ids = doubts.begin_attempt(&next_keys, &owners)?;
@@ -196,10 +187,11 @@ async fn run_parts_until(
                     parts.add_reply(part, &done.reply, done.report);
                     if done.reply.len() > window_bytes as usize {
                         delays_commands |= matches!(priority, ReplyPriority::Next(_));
+                        let bytes = done.reply.len();
                         charges.push(shared.node.clients.charge(
                             ReplyPlace::Parked,
                             priority,
-                            done.reply.len(),
+                            bytes,
                         ));
                     }
                 }
@@ -241,17 +233,27 @@ async fn run_parts_until(
                 retry.wait(slot, &wait_reason).await
             }
             (None, None) if !todo.is_empty() => Ok(()),
-            (None, None) => {
-                return Ok(std::mem::replace(
-                    &mut parts.state.borrow_mut().merged,
-                    MergedReply::Ok,
-                ));
-            }
+            (None, None) => break,
         };
         outcome.map_err(|error| {
             doubts.error().unwrap_or_else(|| split.failure(keys.end - todo.len(), error))
         })?;
     }
+    Ok(std::mem::replace(&mut parts.state.borrow_mut().merged, MergedReply::Ok))
+}
+
+/// Returns the window and the priority of each part of a command that has `keys` keys left.
+fn window_of_parts(
+    shared: &ConnectionState,
+    target: Option<ReplyTarget>,
+    keys: usize,
+    is_urgent: bool,
+) -> (u32, ReplyPriority) {
+    let Some(target) = target else { return (UNLIMITED_WINDOW, ReplyPriority::Urgent) };
+    let owners = shared.node.topology.view().members().len().min(keys);
+    shared.update_window();
+    let priority = if is_urgent { ReplyPriority::Urgent } else { shared.priority(target.index) };
+    (shared.frame_window(owners * shared.waiting()), priority)
 }
 
 /// Why some parts of one attempt have no reply.
