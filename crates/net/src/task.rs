@@ -33,10 +33,11 @@ pub fn pace() {
         static CORES: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| cores() as u64);
         thread_local! { static RESUMED_NANOS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) }; }
         if crate::clock::monotonic_nanos() >= RESUMED_NANOS.get() + WORK_NANOS {
-            let before_nanos = crate::clock::process_cpu_nanos();
+            let cpu_nanos = crate::clock::process_cpu_nanos();
+            let began_nanos = crate::clock::monotonic_nanos();
             std::thread::sleep(PAUSE);
-            if crate::clock::process_cpu_nanos() - before_nanos >= *CORES * PAUSE.as_nanos() as u64
-            {
+            let available_nanos = *CORES * (crate::clock::monotonic_nanos() - began_nanos);
+            if crate::clock::process_cpu_nanos() - cpu_nanos >= available_nanos / 10 * 9 {
                 std::thread::sleep(BUSY_PAUSE);
             }
             RESUMED_NANOS.set(crate::clock::monotonic_nanos());

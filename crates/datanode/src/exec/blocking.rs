@@ -153,20 +153,24 @@ async fn wait_for_element(
     drop((request, turn, pinned));
     let _guard = WaiterGuard { node, waiter: &waiter };
     let began_nanos = clock::boot_nanos();
-    wait_in_queue(node, &waiter, timeout).await;
+    let is_due = wait_in_queue(node, &waiter, timeout).await;
     *blocked_micros = u32::try_from((clock::boot_nanos() - began_nanos) / 1000).unwrap_or(u32::MAX);
-    end_wait(node, slot, &waiter).await
+    let outcome = end_wait(node, slot, &waiter).await;
+    if is_due && matches!(outcome, WaitOutcome::Again(_)) {
+        // The requests behind this one may have waited only for it.
+        let _ = retry(node, &waiter);
+    }
+    outcome
 }
 
-/// Waits until a queued request has been served, has timed out, or cannot be served at this node any more.
-async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep>) {
+/// Waits until a queued request has been served, has timed out, or cannot be served at this node any more. Returns whether
+/// another try was due.
+async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep>) -> bool {
     let Waiter { ref request, slot, .. } = *waiter;
     let mut changes = node.slots.changes();
     let mut state_changes = node.slots.state_changes();
     let mut is_due = false;
     let mut is_woken = false;
-    let mut is_refused = false;
-    let mut will_be_admitted = false;
     let mut next_check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.slots.holds(slot)
@@ -176,27 +180,29 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
         && node.memory.commands.databases.current(request.db) == request.db
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
-        if is_due && !is_refused {
-            let tried = admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ())
-                .and_then(|()| retry(node, waiter));
-            is_refused = tried.is_err();
-            (is_due, is_woken) = (is_refused, is_woken && is_refused);
-            will_be_admitted = matches!(tried, Err(Refusal::NotRun(NotRun::Stalled(stall)))
-                if stall.ends_by_itself(node.network.has_namenode()));
+        let mut will_be_admitted = false;
+        if is_due {
+            let admitted = admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ());
+            match admitted.and_then(|()| retry(node, waiter)) {
+                Ok(()) => (is_due, is_woken) = (false, false),
+                Err(Refusal::NotRun(NotRun::Stalled(stall))) => {
+                    will_be_admitted = stall.ends_by_itself(node.network.has_namenode())
+                }
+                Err(_) => {}
+            }
         }
         // An element may have come in time, and backpressure has kept it from this request. A faulty disk's backpressure may never end.
         let is_delayed = is_woken && will_be_admitted && !has_disk_fault(node);
         tokio::select! {
             biased;
-            // A refused request does not try again here: each try wakes the whole queue, which would never come to rest.
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
             () = &mut timeout, if !is_delayed => break,
             () = request.cancellation.cancelled() => break,
-            _ = state_changes.changed() => is_refused = false,
+            _ = state_changes.changed() => {}
             // The request may wait for read leases too, if it was not admitted.
-            _ = changes.changed(), if is_due => is_refused = false,
+            _ = changes.changed(), if is_due => {}
             () = &mut next_check => {
-                (is_due, is_refused) = (true, false);
+                is_due = true;
                 next_check.set(tokio::time::sleep(CHECK_INTERVAL));
             }
         }
@@ -204,6 +210,7 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
             break;
         }
     }
+    is_due
 }
 
 fn has_disk_fault(node: &Node) -> bool {
@@ -342,7 +349,7 @@ impl Drop for WaiterGuard<'_> {
         if let WaiterState::Offloaded = state {
             let mut keys = self.node.blocked.end_offload(self.waiter.slot);
             keys.extend(self.waiter.request.keys());
-            let _ = serve_keys(self.node, keys.into_iter().collect());
+            let _ = serve_keys(self.node, keys.into_iter().collect(), 0);
             self.node.slots.resume(self.waiter.slot, PauseMode::All);
         }
     }

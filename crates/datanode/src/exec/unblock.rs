@@ -62,7 +62,7 @@ pub(super) fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) ->
 /// Serves the requests that are blocked on keys that have changed. No slot may be locked.
 #[inline(never)]
 pub(super) fn serve(node: &Node, changes: Vec<KeyChange>) {
-    let _ = serve_keys(node, node.blocked.awaited(changes).into());
+    let _ = serve_keys(node, node.blocked.awaited(changes).into(), 0);
 }
 
 /// Tries a request, after those that arrived earlier if it would take an element from them. Fails if one of them is not admitted.
@@ -70,14 +70,22 @@ pub(super) fn retry(node: &Node, waiter: &Waiter) -> Result<(), Refusal> {
     let mut keys = VecDeque::new();
     if waiter.request.spec.takes_awaited() {
         keys.extend(waiter.request.keys());
-    } else if !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
+    }
+    let retried = keys.len();
+    if retried == 0 && !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
         try_serve(node, waiter, None, &mut keys);
     }
-    serve_keys(node, keys)
+    serve_keys(node, keys, retried)
 }
 
-/// Serves the queues of `keys`. Returns why a request was not admitted. Its task and those behind it have then been woken.
-pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> Result<(), Refusal> {
+/// Serves the queues of `keys`. If a request is not admitted, wakes those behind it, and returns the reason.
+///
+/// The first `retried` keys have not changed. Their requests were woken before, and waking them on each try would never end.
+pub(super) fn serve_keys(
+    node: &Node,
+    mut keys: VecDeque<DbKey>,
+    mut retried: usize,
+) -> Result<(), Refusal> {
     let mut outcome = Ok(());
     while let Some(key) = keys.pop_front() {
         let mut last = None;
@@ -85,6 +93,7 @@ pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> Result<(), R
         // Checked after each request too, which may have been offloaded.
         while !node.blocked.defer(&key)
             && step != QueueStep::Stop
+            && (step == QueueStep::Next || retried == 0)
             && let Some(waiter) = node.blocked.next(&key, last)
         {
             last = Some(waiter.request.since);
@@ -96,6 +105,7 @@ pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> Result<(), R
         if let QueueStep::WakeAll(refusal) = step {
             outcome = Err(refusal);
         }
+        retried = retried.saturating_sub(1);
     }
     outcome
 }

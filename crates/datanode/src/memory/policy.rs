@@ -219,7 +219,8 @@ impl Facts {
         if self.has_urgent_defrag_ended && self.may_lower_limit() {
             // Writes wait during each pass, so the step grows with the holes that have outlasted this one.
             let bytes = usage.bytes().min(usage.max);
-            let step = EVICTION.margin(bytes).max(machine.fragmentation_bytes / 4);
+            let excess = machine.resident_bytes - system_limit + RESERVE.of(goal);
+            let step = EVICTION.margin(bytes).max(excess.min(machine.fragmentation_bytes / 4));
             return bytes.saturating_sub(step).max(self.limit_min());
         }
         // The margin keeps the machine from being full again at once.

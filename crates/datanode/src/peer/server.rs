@@ -102,7 +102,6 @@ async fn answer_link(
         deferred.follow(socket.output.len());
         let has_room_again = full && !is_full(node, socket.output.len(), deferred);
         let more = has_more || has_room_again || !full && missing.is_none();
-        let silent_at_ms = link_clock.heard_at_ms() + UNREAD_TIMEOUT.as_millis() as u64;
         let has_held = deferred.held.borrow().len() > 0;
         tokio::select! {
             biased;
@@ -127,13 +126,21 @@ async fn answer_link(
             () = async { tokio::time::sleep(UNREAD_TIMEOUT).await }, if !socket.output.is_empty() => {
                 return Err(LinkError::NotReading(UNREAD_TIMEOUT));
             }
-            // A node that waits for an answer sends probes. One that is silent would never fetch its answers.
-            () = async { tokio::time::sleep(notify::until(silent_at_ms)).await }, if !full && !deferred.parked.is_empty() => {
+            // A node that waits for an answer sends timestamps. One that is silent would never fetch its answers.
+            () = until_silent(&link_clock), if !full && !deferred.parked.is_empty() => {
                 return Err(LinkError::NotReading(UNREAD_TIMEOUT));
             }
         }
         deferred.follow(socket.output.len());
     }
+}
+
+/// Waits until the other node has been silent for too long. The caller cancels the wait when a message arrives.
+async fn until_silent(link_clock: &ReceiverClock) {
+    tokio::time::sleep(notify::until(link_clock.heard_at_ms() + UNREAD_TIMEOUT.as_millis() as u64))
+        .await;
+    // The link may have been idle, or this node may have been paused.
+    tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
 /// Returns whether this node must stop reading from another node's connection, because too many answers are unsent or too many

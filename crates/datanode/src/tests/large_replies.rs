@@ -111,9 +111,9 @@ async fn a_write_that_copies_a_large_value_waits_for_room_before_it_runs() {
 }
 
 #[tokio::test]
-async fn blocked_clients_behind_one_that_waits_for_room_come_to_rest() {
+async fn blocked_clients_behind_one_that_waits_for_room_come_to_rest_and_go_on_when_it_leaves() {
     let member = member_in_a_small_container();
-    let job = large_job();
+    let job = large_job().repeat(4);
     let mut clients = Vec::new();
     for command in ["BLMOVE b {b}other LEFT LEFT 0", "BLPOP b 0", "BLPOP b 0"] {
         let mut client = Wire::to(&member.client).await;
@@ -121,19 +121,18 @@ async fn blocked_clients_behind_one_that_waits_for_room_come_to_rest() {
         clients.push(client);
         member.waits(clients.len() as u64).await;
     }
-    let room = take_all_room(&member);
+    let _room = take_all_room(&member);
     let mut other = Wire::to(&member.client).await;
-    check(&mut other, &[(&format!("RPUSH b {job} x y"), ":3\r\n")]).await;
+    check(&mut other, &[(&format!("RPUSH b x y {job}"), ":3\r\n")]).await;
     until_stalled(&member).await;
     for _ in 0..20 {
         check(&mut other, &[("LLEN b", ":3\r\n")]).await;
     }
     let tries = stats::get(&member.node.stats.stalls[Stall::ReplyRoom as usize]);
     assert!(tries < 100, "{tries} tries");
-    free(&member, room);
-    clients[0].receives(bulk(&job).as_bytes()).await;
-    clients[1].receives(b"*2\r\n$1\r\nb\r\n$1\r\nx\r\n").await;
-    clients[2].receives(b"*2\r\n$1\r\nb\r\n$1\r\ny\r\n").await;
+    drop(clients.remove(0));
+    clients[0].receives(b"*2\r\n$1\r\nb\r\n$1\r\nx\r\n").await;
+    clients[1].receives(b"*2\r\n$1\r\nb\r\n$1\r\ny\r\n").await;
 }
 
 #[tokio::test]

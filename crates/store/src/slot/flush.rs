@@ -8,42 +8,16 @@ use crate::primitives::Db;
 use crate::slot::Entries;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::table::DetachedEntries;
-use crate::table::scan_position::SCAN_POSITIONS;
 use crate::table::tables::index_of;
 
 impl Entries<'_> {
     /// Removes all entries of one database, or of all. Takes constant time unless other databases have keys in the
-    /// slot: see [`flush_some`](Self::flush_some).
+    /// slot.
     pub fn flush(&mut self, db: Option<Db>) -> DetachedEntries {
         self.note_flush(db);
         self.shared.sampler.note_flush(db);
         self.record(Effect::Flush { db });
         self.take_all(db)
-    }
-
-    /// Removes the entries of `db` from one of the slot's tables, which has up to 8,192 buckets. `position` is 0 in the
-    /// first call, then the result of the previous call; `None` means that the database is empty. Entries written
-    /// before the position meanwhile stay.
-    ///
-    /// A slot that has keys of no other database is emptied at once, in constant time.
-    pub fn flush_some(&mut self, db: Db, position: u64) -> (DetachedEntries, Option<u64>) {
-        if self.len(db) == 0 {
-            return (DetachedEntries::default(), None);
-        }
-        if self.len(db) == self.total_len() {
-            return (self.flush(Some(db)), None);
-        }
-        self.shared.sampler.note_flush(Some(db));
-        let (number, table) = self.tables.at(position);
-        let end = table.end();
-        let mut entries = Vec::new();
-        self.take_from_table(number, Some(db), &mut entries, |slot, entry| {
-            slot.record(Effect::Delete { db, key: entry.key() });
-        });
-        (
-            DetachedEntries::of(entries),
-            Some(end).filter(|end| *end < SCAN_POSITIONS && self.len(db) > 0),
-        )
     }
 
     /// Removes everything because the slot has migrated to another node. Ends export and replication, and resets the sequence number.
@@ -71,20 +45,14 @@ impl Entries<'_> {
         }
         let mut entries = Vec::new();
         for number in (0..self.tables.count()).rev() {
-            self.take_from_table(number, db, &mut entries, |_, _| {});
+            self.take_from_table(number, db, &mut entries);
         }
         DetachedEntries::of(entries)
     }
 
     /// Removes the entries of `db`, or of all databases, from one table. A merge may follow, which raises the number
     /// of no table, so a caller that counts down misses no entry.
-    fn take_from_table(
-        &mut self,
-        number: usize,
-        db: Option<Db>,
-        removed: &mut Vec<Entry>,
-        mut on_removal: impl FnMut(&mut Self, &Entry),
-    ) {
+    fn take_from_table(&mut self, number: usize, db: Option<Db>, removed: &mut Vec<Entry>) {
         let buckets = self.tables.table(number).map_or(0, |table| table.rows.buckets());
         for bucket in 0..buckets {
             let index = index_of(number, bucket);
@@ -92,7 +60,6 @@ impl Entries<'_> {
             if self.tables.get(index).is_some_and(is_selected)
                 && let Some(entry) = self.take(index)
             {
-                on_removal(self, &entry);
                 if self.metadata.has_undo() {
                     // The undo log has a copy; keeping both would double the memory.
                     self.discard(Some(entry));

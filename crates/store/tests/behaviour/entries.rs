@@ -244,35 +244,6 @@ fn flushing_one_database_leaves_the_others() {
 }
 
 #[test]
-fn a_database_is_flushed_in_chunks_where_others_have_keys() {
-    let keyspace = keyspace();
-    let mut guard = keyspace.lock(slot());
-    let mut entries = guard.entries();
-    for number in 0..60_000 {
-        entries.put(DAWN, db((number % 2) as u8), &key(number), b"v", None);
-    }
-    sent(&mut entries);
-    let mut position = Some(0);
-    let mut chunks = 0;
-    let mut flushed = 0;
-    while let Some(at) = position {
-        let chunk;
-        (chunk, position) = entries.flush_some(db(1), at);
-        assert!(chunk.len() < 16 * 1024);
-        (chunks, flushed) = (chunks + 1, flushed + chunk.len());
-    }
-    assert!(chunks >= 4, "{chunks} chunks");
-    assert_eq!((flushed, entries.len(db(0)), entries.len(db(1))), (30_000, 30_000, 0));
-    let log = sent(&mut entries);
-    let deleted = Effect::decode(&log)
-        .filter(|effect| matches!(effect, Ok(Effect::Delete { db: of, .. }) if *of == db(1)));
-    assert_eq!(deleted.count(), 30_000, "the target hears of each");
-    assert!(entries.flush_some(db(1), 0).0.is_empty());
-    let (all, next) = entries.flush_some(db(0), 0);
-    assert_eq!((all.len(), next, entries.used_bytes()), (30_000, None, 0), "the last one at once");
-}
-
-#[test]
 fn a_slot_that_was_large_gives_its_table_back_and_keeps_what_is_left() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());

@@ -123,7 +123,6 @@ impl Operation {
             (9, ..) => _ = entries.clear_expiry(now, db, name),
             (10, ..) => entries.watch(now, db, name, token),
             (11, ..) => entries.unwatch(db, name, token),
-            (12, ..) if self.size == 1 => drop(entries.flush_some(db, 0)),
             (12, ..) => drop(entries.flush((self.size > 300).then_some(db))),
             (13, Some(members), _) => entries.put_collection(now, db, &key(5), members, None),
             (13, _, Some(shared)) => entries.put_shared(now, db, &key(5), shared, None),

@@ -42,9 +42,11 @@ pub(crate) fn begin_drain(
     let node = &info.node;
     let slots = cluster.slots.owned(id);
     let evicted_bytes = cluster.evicted_by_drain(id);
-    if evicted_bytes > 0 {
+    if evicted_bytes > 0 && !cluster.members[id].load.is_stopping {
         // Evicted keys do not return if the drain is cancelled, so it must not begin on outdated sizes.
-        cluster.members.values_mut().for_each(|it| it.has_reported_load = false);
+        for member in cluster.members.values_mut() {
+            member.sizes_due_ms = member.known_members_ms + SIZES_AGE_MS_MAX;
+        }
     }
     cluster.log_info(match evicted_bytes {
         0 => format!("{node}: draining; {slots} slots to migrate"),

@@ -184,13 +184,15 @@ impl Cluster {
         members.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns whether the room for a drain is unknown, because a member has sent no heartbeat since it connected, or since a drain
-    /// began that will evict keys.
+    /// Returns whether the room for a drain is unknown, because a member has sent no heartbeat since it connected, or because a drain
+    /// that will evict keys has only just begun.
     pub(crate) fn is_drain_room_unknown(&self) -> bool {
         // A silent member is awaited only until it is probed, and the drain then goes on without its sizes. An answer makes the member
         // reachable again, but it may never send a heartbeat, for example while its disk hangs.
-        let is_awaited =
-            |it: &Member| it.is_reachable() && !it.has_reported_load && !it.answers_only_probes;
+        let is_awaited = |it: &Member| {
+            let has_sizes = it.has_reported_load && it.known_members_ms >= it.sizes_due_ms;
+            it.is_reachable() && !has_sizes && !it.answers_only_probes
+        };
         self.members.values().any(is_awaited) && !self.draining().is_empty()
     }
 

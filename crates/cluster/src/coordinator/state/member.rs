@@ -60,6 +60,8 @@ pub(crate) struct Member {
     pub(crate) load: Load,
     /// Whether `load` comes from a heartbeat. Until then, the sizes of the node's slots and its room are unknown.
     pub(crate) has_reported_load: bool,
+    /// Drains wait for a heartbeat that arrives at this time or later.
+    pub(crate) sizes_due_ms: u64,
     /// The topology version that the node has applied.
     pub(crate) acknowledged: u64,
     /// The time until which the node is not suspected although it is not connected.
@@ -122,6 +124,7 @@ impl Member {
             // clients.
             load: Load { commands_per_second: u64::MAX, maxmemory, ..Load::default() },
             has_reported_load: false,
+            sizes_due_ms: 0,
             acknowledged: 0,
             trusted_until_ms,
             health_check: None,

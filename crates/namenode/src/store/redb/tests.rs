@@ -24,6 +24,24 @@ impl StoreFixture for Directory {
 
 contract::store_tests!(Directory);
 
+/// The file is that of a NameNode with three DataNodes, which was killed, so that redb has to repair it.
+#[test]
+fn a_store_of_release_0_1_0_opens_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/store/redb/0.1.0.redb.zst");
+    let file = zstd::decode_all(File::open(recorded).unwrap()).unwrap();
+    fs::write(directory.path().join(FILE_NAME), file).unwrap();
+    let mut store = RedbStore::open(directory.path()).unwrap();
+    let mut state = store.load().unwrap().unwrap();
+    assert_eq!(state.members.len(), 3);
+    assert!(annulet_ring::Slot::all().all(|slot| state.slots[slot].owner.is_some()));
+
+    state.version += 1;
+    store.apply(&[Decision::Version(state.version)]).unwrap();
+    drop(store);
+    assert_eq!(RedbStore::open(directory.path()).unwrap().load().unwrap(), Some(state));
+}
+
 #[test]
 fn the_directory_is_made_on_demand() {
     let directory = tempfile::tempdir().unwrap();

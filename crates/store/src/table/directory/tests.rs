@@ -66,7 +66,6 @@ enum Step {
     RemoveInOrder {
         count: usize,
     },
-    FlushSome,
     Flush(Option<u32>),
     Expire,
     Copy {
@@ -87,7 +86,6 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|((first, count), expires)| Step::Put { first, count, expires }),
         5 => range().prop_map(|(first, count)| Step::Remove { first, count }),
         2 => (1..3_000_usize).prop_map(|count| Step::RemoveInOrder { count }),
-        1 => Just(Step::FlushSome),
         1 => prop::option::of(0..5_u32).prop_map(Step::Flush),
         1 => Just(Step::Expire),
         8 => (0..40_000_usize).prop_map(|bytes_max| Step::Copy { bytes_max }),
@@ -128,13 +126,6 @@ impl Run<'_> {
                 let mut all: Vec<_> = self.model.keys().cloned().collect();
                 all.sort_by_key(|(db, key)| self.entries.position_of(*db, key));
                 all.iter().take(count).for_each(|(db, key)| self.remove(*db, key));
-            }
-            Step::FlushSome => {
-                let mut position = Some(0);
-                while let Some(at) = position {
-                    position = self.entries.flush_some(db(4), at).1;
-                }
-                self.model.retain(|(of, _), _| *of != db(4));
             }
             Step::Flush(number) => {
                 drop(self.entries.flush(number.map(db)));
@@ -228,14 +219,8 @@ fn a_block_that_is_crowded_after_removals_in_scan_order_shows_each_key_once() {
 #[test]
 fn a_mass_removal_leaves_one_table_for_the_few_keys_that_stay() {
     type Removal = fn(&mut Entries<'_>);
-    let removals: [(&str, Removal); 3] = [
+    let removals: [(&str, Removal); 2] = [
         ("flush", |entries| drop(entries.flush(Some(db(0))))),
-        ("flush in steps", |entries| {
-            let mut position = Some(0);
-            while let Some(at) = position {
-                position = entries.flush_some(db(0), at).1;
-            }
-        }),
         ("expiry", |entries| {
             entries.expire_due(UnixMillis(LATER.0 + 100_000), usize::MAX);
         }),
