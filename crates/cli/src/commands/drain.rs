@@ -23,7 +23,9 @@ pub(crate) async fn run(args: &DrainArgs) -> CliResult {
         let megabytes = left.drain_evicts_bytes.div_ceil(1_000_000);
         print_text(
             args,
-            &format!("the other nodes are full; unless the drain is refused, they will evict about {megabytes} MB of keys"),
+            &format!(
+                "the other nodes are full; unless the drain is refused, they will evict about {megabytes} MB of keys"
+            ),
         )?;
     }
     request_drain(args, &left, &mut namenode).await?;

@@ -44,6 +44,9 @@ use crate::util::{notify, time_slice};
 const TURN_MICROS_MAX: u64 = 2000;
 /// A connection from another node is closed if that node reads none of the answers for this long.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// It is also closed if answers are parked, and that node is silent for this many milliseconds. The answers may be the only copies
+/// of popped jobs, so they outlast a pause of that node.
+const UNFETCHED_TIMEOUT_MS: u64 = 60_000;
 /// While this many requests from one connection of another node are unfinished, this node stops reading from that connection.
 const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
@@ -128,7 +131,7 @@ async fn answer_link(
             }
             // A node that waits for an answer sends timestamps. One that is silent would never fetch its answers.
             () = until_silent(&link_clock), if !full && !deferred.parked.is_empty() => {
-                return Err(LinkError::NotReading(UNREAD_TIMEOUT));
+                return Err(LinkError::NotReading(Duration::from_millis(UNFETCHED_TIMEOUT_MS)));
             }
         }
         deferred.follow(socket.output.len());
@@ -137,8 +140,7 @@ async fn answer_link(
 
 /// Waits until the other node has been silent for too long. The caller cancels the wait when a message arrives.
 async fn until_silent(link_clock: &ReceiverClock) {
-    tokio::time::sleep(notify::until(link_clock.heard_at_ms() + UNREAD_TIMEOUT.as_millis() as u64))
-        .await;
+    tokio::time::sleep(notify::until(link_clock.heard_at_ms() + UNFETCHED_TIMEOUT_MS)).await;
     // The link may have been idle, or this node may have been paused.
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
