@@ -467,10 +467,6 @@ impl FrameHeader {
                 DeferReason::NotOwner
             }
             NotRun::Stalled(Stall::ReplyRoom) => DeferReason::Overloaded,
-            // The process is about to end. If the command waited here, its sender would not learn that it has not run.
-            NotRun::Stalled(_) if node.durability.log().is_some_and(|log| log.is_closing()) => {
-                DeferReason::Overloaded
-            }
             _ if !may_wait => DeferReason::Overloaded,
             NotRun::NeedsOffload => DeferReason::NeedsOffload,
             NotRun::NotOwner => DeferReason::Unavailable(None),
