@@ -57,8 +57,11 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
     // A drain that may lack room must not fill the other nodes first, or move slots to the shares that they would have after it.
     let is_drain_undecided = leader.plan.is_drain_undecided(leader.cluster);
     // A node that has returned gets its own copies first. Replicas that stand in for another node would take their memory.
+    // They do not wait for a copy whose source is down, which might never come.
     let is_returning = |target: &NodeId| {
-        let mut waiting = leader.migrations.waiting.keys();
+        let mut waiting = leader.migrations.waiting.keys().filter(|(route, _)| {
+            leader.cluster.members.get(&route.source).is_some_and(Member::is_reachable)
+        });
         let mut batches = leader.migrations.under_way.values();
         waiting.any(|(route, reason)| *reason == Reason::Return && route.target == *target)
             || batches.any(|it| it.reason == Reason::Return && it.target.id == *target)
