@@ -13,6 +13,7 @@ from .conditions import Tenure
 # A node that gets a slot keeps it for longer than this, because the NameNode needs 0.4 s to notice a crash.
 POLL_INTERVAL_S = 0.1
 TIMEOUT_S = 0.5
+FIRST_SAMPLE_TIMEOUT_S = 30
 
 
 class Owners:
@@ -47,8 +48,12 @@ class Owners:
 
 @contextlib.contextmanager
 def watch(cluster, owners):
-    """Adds samples from the leading NameNode to an `Owners`, until the end of `with`."""
+    """Adds samples from the leading NameNode to an `Owners`, until the end of `with`.
+
+    The first sample is taken before `with` begins, because the first fault may erase the NameNode's store.
+    """
     stopped = threading.Event()
+    sampled = threading.Event()
 
     def poll():
         for namenode in itertools.cycle(cluster.namenodes):
@@ -59,11 +64,14 @@ def watch(cluster, owners):
                     start = now()
                     ranges = json.loads(connection.query("TOPOLOGY"))["ranges"]
                     owners.add(ranges, start, now())
+                    sampled.set()
                     stopped.wait(POLL_INTERVAL_S)
 
     thread = threading.Thread(target=poll, daemon=True)
     thread.start()
     try:
+        if not sampled.wait(FIRST_SAMPLE_TIMEOUT_S):
+            raise Failed("no NameNode has answered TOPOLOGY")
         yield
     finally:
         stopped.set()
