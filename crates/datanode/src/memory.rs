@@ -246,7 +246,10 @@ impl Memory {
         self.compress_urgently();
         let machine = Machine { bytes: process::memory_limit_bytes(), ..Machine::default() };
         let mut facts = self.facts(Facts { machine, ..Facts::default() });
-        facts.usage.max = u64::MAX;
+        // A limit that is falling already goes on from where it is. Otherwise repeated changes would raise it without end.
+        if facts.usage.max <= goal {
+            facts.usage.max = u64::MAX;
+        }
         self.store_next_limit(&facts);
     }
 
@@ -302,8 +305,9 @@ impl Memory {
 
     /// Sets the limit in bytes; 0: none.
     pub(crate) fn set_max(&self, bytes: u64) {
-        self.configured_max.store(bytes, Relaxed);
-        self.limit.store(bytes, Relaxed);
+        let limit = self.limit.load(Relaxed);
+        let is_falling = limit > self.configured_max.swap(bytes, Relaxed);
+        self.limit.store(if is_falling && bytes > 0 { limit.max(bytes) } else { bytes }, Relaxed);
         self.commands.maxmemory.store(usable(bytes), Relaxed);
         self.clients.set_maxmemory(usable(bytes));
         self.update_budget(|inputs| inputs.maxmemory = bytes);

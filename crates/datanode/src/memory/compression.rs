@@ -176,9 +176,12 @@ impl Memory {
                 true => EvictableKeys::All,
                 false => capacity.evictable_keys(kind),
             };
-            let is_narrower = keys < state.evictable(kind);
+            let before = state.evictable(kind);
             state.set_evictable(kind, keys);
-            if is_narrower {
+            if keys > before && self.compression.is_urgent() {
+                // The pass has to begin anew for the further keys.
+                self.compression.demands.fetch_add(1, SeqCst);
+            } else if keys < before {
                 // After the store's state, so that the pass which takes this flag sees the new policy.
                 has_policy_changed.store(true, SeqCst);
             }
@@ -187,8 +190,9 @@ impl Memory {
 
     /// Asks for a whole pass at once, if that can save memory. The limit falls only with the saved bytes until that pass has ended.
     pub(super) fn compress_urgently(&self) {
-        // The eager test mode runs no passes, so nothing would meet the demand.
+        // The eager test mode runs no passes, so nothing would meet the demand. A second demand would begin the pass anew.
         if !self.settings.initial.compress_eagerly
+            && !self.compression.is_urgent()
             && may_compress(self)
             && self.slots.keyspace().has_compressible_values()
         {

@@ -464,6 +464,33 @@ async fn the_search_for_expired_keys_rests_after_a_round_that_has_freed_little()
 }
 
 #[tokio::test]
+async fn lowering_maxmemory_again_and_again_does_not_raise_the_limit() {
+    let member = Member::with(pure_cache());
+    let memory = &member.node.memory;
+    let keyspace = member.node.slots.keyspace();
+    let db = Db::default();
+    let mut keys = (0_u64..).map(u64::to_le_bytes);
+    let mut limits = Vec::new();
+    for step in 1..=5 {
+        while keyspace.used_bytes() < memory.max() {
+            let key = keys.next().expect("a key");
+            keyspace.lock(db.slot_of(&key)).entries().put(
+                UnixMillis(1),
+                db,
+                &key,
+                &[7; 1500],
+                None,
+            );
+        }
+        memory.set_max(LIMIT - step * 1000);
+        memory.adapt_to_limit();
+        limits.push(memory.max());
+    }
+    assert!(limits[0] > LIMIT, "the node compresses before it evicts");
+    assert!(limits.is_sorted_by(|earlier, later| earlier >= later), "{limits:?}");
+}
+
+#[tokio::test]
 async fn compression_is_due_before_a_nearly_full_node_would_evict_even_after_many_reads() {
     let member = Member::with(pure_cache());
     let memory = &member.node.memory;
