@@ -108,7 +108,9 @@ fn a_second_cluster_stops_serving_when_the_survivors_come_late_and_says_how_to_j
 
 #[test]
 fn survivors_serve_beside_a_second_cluster_which_serves_again_when_they_are_given_up() {
-    let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
+    // The survivor is one node of two, so it serves only for as long as its lease from the first NameNode lasts.
+    let long_lease = ("ANNULET_NAMENODE__CLUSTER_NODE_TIMEOUT", "60000");
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, long_lease]);
     let survivor = cluster.ports()[1];
     let keys = key_of_each(&cluster);
     let mut old = Client::connect(survivor);
