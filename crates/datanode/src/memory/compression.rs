@@ -179,7 +179,7 @@ impl Memory {
             let before = state.evictable(kind);
             state.set_evictable(kind, keys);
             if keys > before && self.compression.is_urgent() {
-                // The pass has to begin anew for the further keys.
+                // More keys may be compressed now, so the running pass has to restart.
                 self.compression.demands.fetch_add(1, SeqCst);
             } else if keys < before {
                 // After the store's state, so that the pass which takes this flag sees the new policy.
@@ -190,7 +190,7 @@ impl Memory {
 
     /// Asks for a whole pass at once, if that can save memory. The limit falls only with the saved bytes until that pass has ended.
     pub(super) fn compress_urgently(&self) {
-        // The eager test mode runs no passes, so nothing would meet the demand. A second demand would begin the pass anew.
+        // The eager test mode runs no passes, so nothing would meet the demand. A second demand would restart the running pass.
         if !self.settings.initial.compress_eagerly
             && !self.compression.is_urgent()
             && may_compress(self)

@@ -57,7 +57,7 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
     // A drain that may lack room must not fill the other nodes first, or move slots to the shares that they would have after it.
     let is_drain_undecided = leader.plan.is_drain_undecided(leader.cluster);
     // A node that has returned gets its own copies first. Replicas that stand in for another node would take their memory.
-    // They do not wait for a copy whose source is down, which might never come.
+    // A copy whose source is down might never come, so it holds nothing back.
     let is_returning = |target: &NodeId| {
         let mut waiting = leader.migrations.waiting.keys().filter(|(route, _)| {
             leader.cluster.members.get(&route.source).is_some_and(Member::is_reachable)
