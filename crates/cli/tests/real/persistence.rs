@@ -1,13 +1,16 @@
 //! Nodes with data directories: restarts of one and of all, snapshots, and the commands around them.
 
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
 use rustix::process::Signal;
 
 use crate::support::cluster::{
-    CLUSTER, DATA_DIRS, ONE_REPLICA, Variable, address, assert_holds, fill, info, key_of_each,
+    CLUSTER, DATA_DIRS, LONG_FORWARD_TIMEOUT, ONE_REPLICA, Variable, address, assert_holds, fill,
+    info, key_of_each, texts,
 };
 use crate::support::{Client, Cluster, Endpoint, Value, both_modes, unsharded, wait};
 
@@ -312,6 +315,41 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
             assert!(unsynced < 10_000, "port {port} has {unsynced} unsynced bytes after key {key}");
         }
     }
+}
+
+#[test]
+fn no_forwarded_write_is_in_doubt_when_a_node_without_replicas_restarts() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, LONG_FORWARD_TIMEOUT]);
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    let counter = &key_of_each(&cluster)[&b];
+    let jobs = &format!("{{{counter}}}jobs");
+    let count = || run(a, &format!("INCRBY {counter} 0")).integer();
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let consumer = scope.spawn(|| Client::connect(a).call(&["BLPOP", jobs, "0"]));
+        let writer = scope.spawn(|| {
+            let mut client = Client::connect(a);
+            let mut replies = Vec::new();
+            while !is_over.load(Relaxed) && !replies.last().is_some_and(Value::is_error) {
+                replies.extend(client.pipeline(&vec![vec!["INCR", counter]; 16]));
+            }
+            replies
+        });
+        for _ in 0..3 {
+            let before = count();
+            wait::until("the writer writes", WITHIN, || count() > before + 100);
+            cluster.node(b).signal(Signal::TERM);
+            assert!(cluster.take_node(b).wait_for_exit(WITHIN).success());
+            cluster.put_node(b, cluster.start_process(b, &[]));
+            cluster.wait_until_loaded();
+        }
+        is_over.store(true, Relaxed);
+        assert!(!run(a, &format!("RPUSH {jobs} job")).is_error());
+        assert_eq!(texts(consumer.join().expect("no panic")), [jobs, "job"]);
+        let replies = writer.join().expect("no panic");
+        let wrong = replies.iter().zip(1..).find(|&(reply, count)| *reply != Value::Integer(count));
+        assert_eq!(wrong, None);
+    });
 }
 
 #[test]

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_net::clock;
-use annulet_resp::{Args, Progress, RequestParser};
+use annulet_resp::{Args, Progress, RequestParser, write_request};
 use annulet_ring::NodeRef;
 use bytes::Buf;
+use tokio::sync::watch;
 use tracing::Instrument;
 
 use super::forwarded::deferred_replies::{
@@ -51,21 +52,33 @@ const UNFETCHED_TIMEOUT_MS: u64 = 60_000;
 const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
 /// Answers the requests on a connection that the node `caller` has opened to this node, until the connection ends. `accepted_ms` is
-/// the time of the handshake, in milliseconds since boot.
+/// the time of the handshake, in milliseconds since boot. When `is_closing` is set, the caller is asked to close the connection.
 pub(crate) async fn serve_link(
     node: &Arc<Node>,
     socket: Socket,
     caller: NodeRef,
     accepted_ms: u64,
+    is_closing: watch::Receiver<bool>,
 ) {
     let span = tracing::debug_span!("peer_link", peer = %caller.id);
     let deferred = Rc::new(DeferredReplies::new(caller, node));
     let link_clock = ReceiverClock::new(accepted_ms, node.settings.initial.peer_timeout_ms);
+    // A task of its own, so that the loop of the link has nothing more to poll.
+    let closing =
+        tokio::task::spawn_local(announce_closing(is_closing.clone(), Rc::clone(&deferred)));
     let ended = answer_link(node, socket, link_clock, &deferred).instrument(span.clone()).await;
+    closing.abort();
     // The tasks of this link run on this thread, so none of them begins a waiting command after this call.
     deferred.close();
     if let Err(reason) = ended {
         tracing::debug!(parent: &span, %reason, "a link from another node ended");
+    }
+}
+
+async fn announce_closing(mut is_closing: watch::Receiver<bool>, deferred: Rc<DeferredReplies>) {
+    if is_closing.wait_for(|is_closing| *is_closing).await.is_ok() {
+        deferred.ready.borrow_mut().add(0, |out| write_request(out, [b"GOAWAY".as_slice()]));
+        deferred.wake.raise();
     }
 }
 

@@ -15,6 +15,7 @@ use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit, clock};
 use annulet_resp::{Args, Limits, Progress, ProtocolError, RequestParser, write_request};
 use bytes::{Buf, BytesMut};
+use tokio::sync::watch;
 
 use super::start::next_connection;
 use crate::node::Node;
@@ -88,8 +89,17 @@ async fn serve(
     caller: IpAddr,
     permit: Permit,
 ) {
-    let ended = match greet(&node, &acceptor, stream, caller, permit).await {
-        Ok(Some((socket, greeting))) => pass_on(&node, socket, greeting).await,
+    let mut is_closing = node.lifecycle.is_closing_links.subscribe();
+    let greeted = tokio::select! {
+        biased;
+        _ = is_closing.wait_for(|is_closing| *is_closing) => Ok(None),
+        greeted = greet(&node, &acceptor, stream, caller, permit) => greeted,
+    };
+    let ended = match greeted {
+        Ok(Some((socket, greeting))) => {
+            let is_closing = (greeting.purpose == LinkPurpose::Link).then_some(is_closing);
+            pass_on(&node, socket, greeting, is_closing).await
+        }
         Ok(None) => Ok(()),
         Err(ended) => Err(ended),
     };
@@ -105,10 +115,12 @@ async fn serve(
 }
 
 /// Gives a connection of another node to a worker or to a thread for migrations. Leases and tests of the network stay on this thread.
+/// Only a link has `is_closing`.
 async fn pass_on(
     node: &Arc<Node>,
     socket: Socket,
     greeting: PeerGreeting,
+    is_closing: Option<watch::Receiver<bool>>,
 ) -> Result<(), PeerPortError> {
     let inbound = InboundGuard::new(node);
     let accepted_ms = clock::boot_millis();
@@ -141,13 +153,12 @@ async fn pass_on(
             let socket = socket.detach()?;
             let serve = move |_| async move {
                 // Fails only if the connection has broken on its way to the worker.
-                if let Ok(socket) = socket.attach() {
-                    match greeting.purpose {
-                        LinkPurpose::Replication => {
-                            replication::receiver::serve(&inbound.0, socket, greeting.node).await
-                        }
-                        _ => serve_link(&inbound.0, socket, greeting.node, accepted_ms).await,
+                let Ok(socket) = socket.attach() else { return };
+                match is_closing {
+                    Some(is_closing) => {
+                        serve_link(&inbound.0, socket, greeting.node, accepted_ms, is_closing).await
                     }
+                    None => replication::receiver::serve(&inbound.0, socket, greeting.node).await,
                 }
             };
             node.workers.spawn(serve).await;

@@ -40,8 +40,6 @@ use crate::{peer, session};
 
 /// After a failed accept (no file descriptors left) the listener waits before it tries again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a node with a data directory stays after its last sync.
-const LAST_ANSWERS_DELAY: Duration = Duration::from_millis(20);
 /// How long a node that stops may spend on reporting the latest accesses to its log, in milliseconds.
 const ACCESS_REPORT_MS_MAX: u64 = 200;
 static NOT_ACCEPTED: LogRateLimiter = LogRateLimiter::new();
@@ -329,8 +327,8 @@ impl DataNode {
         handover::run(&self.node).await;
     }
 
-    /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients, syncs the log, and lets the
-    /// replicas catch up.
+    /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients, syncs the log, lets the
+    /// replicas catch up, and gives other nodes their last answers.
     ///
     /// # Errors
     /// When the log cannot be synced, with the reason.
@@ -366,10 +364,8 @@ impl DataNode {
         {
             tracing::warn!("a replica lacks the last writes; they are lost if it takes over");
         }
-        synced.map_err(|_| CloseError { reason: log.error().unwrap_or_default() })?;
-        // Other nodes get the answers that have waited for the sync.
-        tokio::time::sleep(LAST_ANSWERS_DELAY).await;
-        Ok(())
+        shutdown::close_links(&self.node).await;
+        synced.map_err(|_| CloseError { reason: log.error().unwrap_or_default() })
     }
 
     /// Waits until a client sends SHUTDOWN.

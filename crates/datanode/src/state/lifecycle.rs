@@ -55,6 +55,9 @@ pub(crate) struct Lifecycle {
     pub(crate) is_restarting: AtomicBool,
     /// The latest topology version for which this node has switched all Sentinel clients that have to leave it.
     pub(crate) sentinel_switched_version: AtomicU64,
+    /// Set once, when the log is closed and the process is about to end. The peer port then accepts no connection. A link that another
+    /// node has opened holds a receiver from before its handshake until its end, so no request can arrive once all receivers are gone.
+    pub(crate) is_closing_links: watch::Sender<bool>,
     /// Set once, when the node stops. All tasks then end.
     pub(crate) stop: watch::Sender<bool>,
 }

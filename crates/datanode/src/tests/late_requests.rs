@@ -106,7 +106,9 @@ async fn old_link(member: &Member, age_ms: u64) -> Wire {
     let node = Arc::clone(&member.node);
     let accepted_ms = clock::boot_millis() - age_ms;
     let serve = async move |_| {
-        serve_link(&node, socket.attach().expect("a socket"), another(), accepted_ms).await;
+        let is_closing = node.lifecycle.is_closing_links.subscribe();
+        serve_link(&node, socket.attach().expect("a socket"), another(), accepted_ms, is_closing)
+            .await;
     };
     member.node.workers.spawn(serve).await;
     link

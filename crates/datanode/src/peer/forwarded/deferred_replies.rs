@@ -460,6 +460,10 @@ async fn run_pending(
             tokio::task::yield_now().await;
             continue;
         }
+        if *node.lifecycle.is_closing_links.borrow() {
+            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&pending, out));
+            break;
+        }
         // Asked before the wait, since the slot may reopen just at the deadline.
         let may_extend_deadline = pending.may_extend_deadline(node);
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + timeout_ms / 4)).await;

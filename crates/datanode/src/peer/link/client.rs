@@ -87,7 +87,7 @@ pub(crate) struct PeerLink {
     /// Wakes the task that owns the socket when there is something to send.
     wake: Signal,
     /// Whether the connection closes as soon as all its requests are answered. Set when this node stops or rejoins the cluster, or
-    /// when the other node has left the cluster, is out of service or has been silent for too long.
+    /// when the other node has left the cluster, is stopping, is out of service or has been silent for too long.
     retiring: Cell<bool>,
     /// Whether the task that owns the socket has ended.
     has_ended: Cell<bool>,
@@ -478,6 +478,13 @@ impl PeerLink {
                 }
             }
             b"ALIVE" => {}
+            b"GOAWAY" => {
+                // The other node answers all that has been sent, and ends its process when this link has closed.
+                self.retiring.set(true);
+                self.fail(&format!("{} is stopping", self.to.id), |_| true);
+                let polls = self.state.borrow().pending.ids(|it| it.handler.is_long_poll());
+                polls.into_iter().for_each(|id| self.end_wait(id));
+            }
             b"ANSWER" => {
                 let part = AnswerFrame::decode(args)?;
                 self.answer(part.id, LinkResponse::Answer(part));

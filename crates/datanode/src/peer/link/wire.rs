@@ -21,6 +21,7 @@
 //! | `FETCH id` | sender | asks for the parked answer; exactly one follows each `LARGE` |
 //! | `PROBE` | sender | asks whether the receiver is alive |
 //! | `ALIVE id incarnation [stopping]` | receiver | answers `PROBE` |
+//! | `GOAWAY` | receiver | asks the sender to send no new request, and to close the connection after the last answer |
 //! | `TIME ms` | both | says when the next requests were sent, or corrects the sender's [clock](super::expiry) |
 //! | `PART id left bytes` | both | carries a [fragment](super::fragments) of a long frame |
 //! | `DROP id` | sender | says that the answer to a request is no longer needed |

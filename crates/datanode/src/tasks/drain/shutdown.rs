@@ -152,7 +152,7 @@ pub(crate) async fn close_clients(node: &Node) {
     if *node.lifecycle.client_ports.borrow() == ClientPortState::Closed {
         return;
     }
-    let timeout = Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN);
+    let timeout = close_timeout(node);
     node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
     // A Celery worker records a job that it has popped on a second connection, and loses the job if that connection is closed.
     if node.clients.close_consumers() {
@@ -167,6 +167,20 @@ pub(crate) async fn close_clients(node: &Node) {
     };
     let _ = tokio::time::timeout(timeout, sent).await;
     node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
+}
+
+/// Asks the other nodes to close their links, and waits until they have done so. Each command that they have forwarded then has an
+/// answer that says whether it has run. The log must be closed, so that no write begins.
+pub(crate) async fn close_links(node: &Node) {
+    node.lifecycle.is_closing_links.send_replace(true);
+    // Wakes the commands that wait for the log, which are answered as not run.
+    node.slots.changed();
+    let _ = tokio::time::timeout(GRACE_TIMEOUT, node.lifecycle.is_closing_links.closed()).await;
+    until_none(close_timeout(node), || node.clients.parked_bytes() as usize).await;
+}
+
+fn close_timeout(node: &Node) -> Duration {
+    Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN)
 }
 
 /// Waits until the count is zero, for `timeout` at most.
