@@ -306,7 +306,7 @@ impl Cluster {
         assert!(output.status.success(), "status --wait: {}", text(&output));
     }
 
-    /// Returns the NameNode's answer to a command, parsed as JSON.
+    /// Returns the NameNode's answer to a command, parsed as JSON. Waits while a slow disk holds the NameNode up.
     pub(crate) fn ask(&self, command: &str) -> Json {
         let mut client = Client::connect(self.namenode_port());
         if let Some(secret) = self.secret {
@@ -314,8 +314,12 @@ impl Cluster {
         } else {
             client = client.prove("client");
         }
-        let reply = client.call(&[command]);
-        serde_json::from_str(&reply.text()).expect("a JSON document")
+        let reply =
+            wait::until_some("the NameNode's store is writable", Duration::from_secs(60), || {
+                Some(client.call(&[command]).text())
+                    .filter(|it| !it.starts_with("ERR the NameNode is degraded"))
+            });
+        serde_json::from_str(&reply).unwrap_or_else(|_| panic!("{command}: {reply}"))
     }
 
     /// Returns the owner of each slot, by its port.
