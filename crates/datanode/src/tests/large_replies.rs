@@ -1,16 +1,19 @@
 //! Tests of the flow control for replies.
 
+use annulet_net::clock;
 use tokio::io::AsyncWriteExt;
 
 use super::member::until;
 use super::memory::member_in_a_small_container;
 use super::offload::{check, take_all_threads, with_sets_and};
 use super::*;
+use crate::peer::server::serve_link;
 use crate::state::clients::reply_room::{
     LARGE_REPLY_BYTES, ReplyCharge, ReplyClass, ReplyPlace, ReplyPriority,
 };
 use crate::state::slots::busy::CHECKOUT_THREADS_MAX;
 use crate::state::stall::Stall;
+use crate::util::socket::Socket;
 
 const POP_SCRIPT: &str = "return(redis.call('LPOP',KEYS[1]))";
 
@@ -201,6 +204,31 @@ async fn an_owner_ends_a_frame_at_its_window_and_parks_a_larger_reply_until_it_i
     let mut fetched = vec![0; bytes];
     link.0.read_exact(&mut fetched).await.expect("a connection");
     assert!(text(&fetched).contains(&job.repeat(2)));
+    assert_eq!(member.node.clients.parked_bytes(), 0);
+}
+
+#[tokio::test]
+async fn a_parked_reply_is_dropped_after_a_minute_of_silence() {
+    let member = with_sets_and(Config::default()).await;
+    let job = "x".repeat(200);
+    check(&mut Wire::to(&member.client).await, &[(&format!("RPUSH c {job}"), ":1\r\n")]).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let mut link = Wire::to(&listener.local_addr().expect("an address").to_string()).await;
+    let (stream, _) = listener.accept().await.expect("a call");
+    let socket = Socket::new(annulet_net::Stream::plaintext(stream));
+    let is_closing = member.node.lifecycle.is_closing_links.subscribe();
+    // The link is served on this thread, whose timers the test can fast-forward.
+    let serve = serve_link(&member.node, socket, another(), clock::boot_millis(), is_closing);
+    let pop = async {
+        link.send(&forward_with_window(100, 1, 20_000, 1, &[&request(&["LPOP", "c"])])).await;
+        link.receives(&answer(1, &[0], b"")).await;
+        announced_bytes(&mut link, 1, 0).await;
+        assert!(member.node.clients.parked_bytes() > 200);
+        tokio::time::pause();
+        tokio::time::Instant::now()
+    };
+    let both = tokio::task::LocalSet::new().run_until(async { tokio::join!(serve, pop) }).await;
+    assert!((30..=61).contains(&both.1.elapsed().as_secs()));
     assert_eq!(member.node.clients.parked_bytes(), 0);
 }
 
