@@ -5,7 +5,6 @@ mod reply;
 mod server;
 
 use std::time::Duration;
-use std::{error, fmt};
 
 pub use call::CallError;
 pub use reply::ReplyError;
@@ -14,15 +13,17 @@ pub use server::ServerError;
 /// The reason why a [`Client`](crate::Client) has no result for a command.
 ///
 /// After a failed write, [`Error::may_have_run`] tells whether it may have taken effect.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The server answered with an error. The command had no effect, unless the code is `INDETERMINATE`.
-    Server(ServerError),
+    #[error("{0}")]
+    Server(#[from] ServerError),
     /// The command was sent and the connection broke before its reply came. A write may have taken effect, or may still
     /// do so: read before you write again. Reads end this way only when they block, are in a transaction, or a later
     /// write of the same slot was in progress.
     /// A FLUSHALL also ends this way when only some of the nodes have answered the one that it was sent to.
+    #[error("the command was sent to {node} and may or may not have run: {reason}")]
     Indeterminate {
         /// The address of the node to which the command was sent.
         node: String,
@@ -30,6 +31,7 @@ pub enum Error {
         reason: String,
     },
     /// There was no reply in time.
+    #[error("no reply within {after:?} and {}: waiting for {waiting_for}", if *sent { "it may have run" } else { "it did not run" })]
     TimedOut {
         /// How long the call waited.
         after: Duration,
@@ -39,32 +41,41 @@ pub enum Error {
         waiting_for: String,
     },
     /// A command was split over slots, and some parts ran while others did not. Repeating an `MSET` or `DEL` is safe.
+    #[error("the command ran for {ran} of its {parts} parts: {error}")]
     Partial {
         /// Number of parts that ran.
         ran: usize,
         /// Number of all parts.
         parts: usize,
         /// The error of one of the other parts: the first that may have run, or the first of all if none may have.
+        #[source]
         error: Box<Error>,
     },
     /// The server's answer is not a valid reply, or exceeds the limits. The command may have run.
+    #[error("{node} sent an invalid RESP reply: {error}; is it a DataNode?")]
     BadReply {
         /// The address of the server.
         node: String,
         /// What is wrong with the answer.
+        #[source]
         error: ReplyError,
     },
     /// A reply of a type that the command does not have. The command ran; is the server really a DataNode?
+    #[error("unexpected reply type: {reply}")]
     UnexpectedReply {
         /// The reply, shortened.
         reply: String,
     },
     /// The keys of the command are in several slots and it cannot be split; give them a common `{hash tag}`.
+    #[error(
+        "{command}: its keys are in several slots; give them a common {{hash tag}}, or use an unsharded database"
+    )]
     CrossSlot {
         /// The command's name.
         command: String,
     },
     /// The command was not sent, because it does not work on shared connections or is not well formed.
+    #[error("{command}: {reason}")]
     Refused {
         /// The command's name.
         command: String,
@@ -72,21 +83,25 @@ pub enum Error {
         reason: &'static str,
     },
     /// None of the given addresses leads to a cluster that accepts this client.
+    #[error("{}", no_cluster_text(tried))]
     NoCluster {
         /// Each address with the problem there.
         tried: Vec<(String, String)>,
     },
     /// A value cannot be written as JSON. Nothing was sent.
+    #[error("cannot write the value as JSON: {reason}")]
     Encode {
         /// The error of `serde_json`.
         reason: String,
     },
     /// A value is not the JSON of the expected type. The command that returned it has run.
+    #[error("the value is not the expected JSON: {reason}")]
     Decode {
         /// The error of `serde_json`.
         reason: String,
     },
     /// The client is shut down.
+    #[error("the client is shut down")]
     Closed,
 }
 
@@ -130,61 +145,12 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Server(error) => write!(f, "{error}"),
-            Self::Indeterminate { node, reason } => {
-                write!(f, "the command was sent to {node} and may or may not have run: {reason}")
-            }
-            Self::TimedOut { after, sent, waiting_for } => {
-                let fate = if *sent { "it may have run" } else { "it did not run" };
-                write!(f, "no reply within {after:?} and {fate}: waiting for {waiting_for}")
-            }
-            Self::Partial { ran, parts, error } => {
-                write!(f, "the command ran for {ran} of its {parts} parts: {error}")
-            }
-            Self::BadReply { node, error } => {
-                write!(f, "{node} sent an invalid RESP reply: {error}; is it a DataNode?")
-            }
-            Self::UnexpectedReply { reply } => {
-                write!(f, "unexpected reply type: {reply}")
-            }
-            Self::CrossSlot { command } => write!(
-                f,
-                "{command}: its keys are in several slots; give them a common {{hash tag}}, or use an unsharded database"
-            ),
-            Self::Refused { command, reason } => write!(f, "{command}: {reason}"),
-            Self::NoCluster { tried } if tried.is_empty() => {
-                f.write_str("the list of addresses is empty; name a node, as in redis://HOST:PORT")
-            }
-            Self::NoCluster { tried } => {
-                f.write_str("cannot connect to the cluster")?;
-                for (index, (address, reason)) in tried.iter().enumerate() {
-                    write!(f, "{} {address}: {reason}", if index == 0 { ":" } else { ";" })?;
-                }
-                Ok(())
-            }
-            Self::Encode { reason } => write!(f, "cannot write the value as JSON: {reason}"),
-            Self::Decode { reason } => write!(f, "the value is not the expected JSON: {reason}"),
-            Self::Closed => f.write_str("the client is shut down"),
-        }
+/// Returns the text of [`Error::NoCluster`].
+fn no_cluster_text(tried: &[(String, String)]) -> String {
+    if tried.is_empty() {
+        return "the list of addresses is empty; name a node, as in redis://HOST:PORT".to_owned();
     }
-}
-
-impl error::Error for Error {
-    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        match self {
-            Self::Server(error) => Some(error),
-            Self::Partial { error, .. } => Some(error),
-            Self::BadReply { error, .. } => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<ServerError> for Error {
-    fn from(error: ServerError) -> Self {
-        Self::Server(error)
-    }
+    let failures =
+        Vec::from_iter(tried.iter().map(|(address, reason)| format!("{address}: {reason}")));
+    format!("cannot connect to the cluster: {}", failures.join("; "))
 }

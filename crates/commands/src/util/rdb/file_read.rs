@@ -9,7 +9,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io::{BufRead, Read};
 
 use annulet_ring::Slot;
@@ -101,21 +100,14 @@ impl RdbKey {
 }
 
 /// Why the rest of an RDB file cannot be read.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason} (at byte {offset})")]
 pub struct RdbError {
     /// The position in the file, in bytes.
     pub offset: u64,
     /// What is wrong, for people.
     pub reason: String,
 }
-
-impl fmt::Display for RdbError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (at byte {})", self.reason, self.offset)
-    }
-}
-
-impl std::error::Error for RdbError {}
 
 /// Reads the records of an RDB file. Keeps one record in memory.
 pub struct RdbReader<R> {
