@@ -340,6 +340,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns [`Error::Other`] with a copy of `line`, which includes the code.
+    pub fn other(line: &str) -> Self {
+        Self::Other(line.to_owned())
+    }
+
     /// Returns the first word of the text, by which clients and `INFO errorstats` tell errors apart: `ERR`,
     /// `WRONGTYPE`.
     pub fn code(&self) -> String {
@@ -383,6 +388,11 @@ impl Error {
             args.push_str("' ");
         }
         Self::UnknownCommand { name: quoted(request.name(), QUOTED_BYTES_MAX), args }
+    }
+
+    /// Returns the error for a request whose subcommand exists, but does not take these arguments.
+    pub fn subcommand_arguments(command: &'static str, request: Args<'_>) -> Self {
+        Self::SubcommandArguments { command, subcommand: typed(request.at(1)) }
     }
 
     /// Returns the error for a subcommand that `command` does not have.

@@ -117,11 +117,7 @@ impl PartialResult {
     pub fn check_key_list(&self, bytes_max: u64) -> Result<(), Error> {
         let text =
             "ERR the reply to KEYS is too large for the free memory of a node; use SCAN instead";
-        if self.items.len() as u64 > bytes_max {
-            Err(Error::Other(text.to_owned()))
-        } else {
-            Ok(())
-        }
+        if self.items.len() as u64 > bytes_max { Err(Error::other(text)) } else { Ok(()) }
     }
 
     /// Returns the items in the order in which they were added.

@@ -55,15 +55,14 @@ impl<S> PopArgs<S> {
 
 /// Reads a timeout: seconds with fractions. Returns milliseconds.
 pub(crate) fn timeout(word: &[u8]) -> Result<Option<u64>, Error> {
-    let other = |text: &str| Error::Other(text.to_owned());
     let seconds = LongDouble::parse(word)
-        .ok_or_else(|| other("ERR timeout is not a float or out of range"))?
+        .ok_or_else(|| Error::other("ERR timeout is not a float or out of range"))?
         .to_double();
     let millis = (seconds * 1000.0).ceil();
     match millis {
         0.0 => Ok(Some(0)),
         _ if word.starts_with(b"-") => Err(Error::NegativeTimeout),
-        _ if millis > MILLIS_MAX => Err(other("ERR timeout is out of range")),
+        _ if millis > MILLIS_MAX => Err(Error::other("ERR timeout is out of range")),
         _ => Ok(Some(millis as u64)),
     }
 }

@@ -196,7 +196,7 @@ fn needs_all_slots(spec: &Spec, db: Db) -> Error {
 /// Refuses commands that may not be part of a transaction.
 pub fn check_in_transaction(spec: &Spec) -> Outcome {
     match spec.flags.contains(Flags::NO_MULTI) {
-        true => Err(Error::Other("ERR Command not allowed inside a transaction".to_owned())),
+        true => Err(Error::other("ERR Command not allowed inside a transaction")),
         false => Ok(()),
     }
 }

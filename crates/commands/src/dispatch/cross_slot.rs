@@ -66,7 +66,7 @@ pub fn home_slot_request(
 /// Returns the error of a request that has not run, because its filter is in the home slot and has gained members. The other sources
 /// were not searched for those members. Clients never see this error.
 pub fn outdated_filter() -> Error {
-    Error::Other("TRYAGAIN a source has changed while its members were looked up".to_owned())
+    Error::other("TRYAGAIN a source has changed while its members were looked up")
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_write: bool) -> Outcome {

@@ -35,7 +35,7 @@ fn parse_offset(word: &[u8]) -> Result<usize, Error> {
 fn checked_offset(offset: Option<i64>) -> Result<usize, Error> {
     match offset {
         Some(offset @ 0..BITS_MAX) => Ok(offset as usize),
-        _ => Err(Error::Other("ERR bit offset is not an integer or out of range".to_owned())),
+        _ => Err(Error::other("ERR bit offset is not an integer or out of range")),
     }
 }
 

@@ -38,7 +38,7 @@ fn parse_unit(word: &[u8]) -> Result<f64, Error> {
         b"mi" => Ok(1609.34),
         _ => {
             let text = "ERR unsupported unit provided. please use M, KM, FT, MI";
-            Err(Error::Other(text.to_owned()))
+            Err(Error::other(text))
         }
     }
 }

@@ -70,7 +70,7 @@ impl Context<'_> {
             return self.check_result(bytes);
         }
         let text = "ERR the result is too large to be copied to another slot, and the command did not run. Give the keys one {hash tag}, or give the node more memory for buffers";
-        Err(Error::Other(text.to_owned()))
+        Err(Error::other(text))
     }
 
     /// Says that the lookups of the running command so far are neither hits nor misses, and cause no events.

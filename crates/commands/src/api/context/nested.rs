@@ -78,7 +78,7 @@ pub trait Supervisor {
         _args: Args<'_>,
         _reply: &mut Reply<'_>,
     ) -> Outcome {
-        Err(Error::Other("ERR there are no channels here".to_owned()))
+        Err(Error::other("ERR there are no channels here"))
     }
 
     /// Returns the text of INFO for a script that runs in `db` and holds `slots`.
@@ -263,7 +263,7 @@ impl<'a> Context<'a> {
     pub(crate) fn nested(&mut self) -> Result<&mut NestedState<'a>, Error> {
         self.nested
             .as_deref_mut()
-            .ok_or_else(|| Error::Other("ERR scripts and transactions cannot run here".to_owned()))
+            .ok_or_else(|| Error::other("ERR scripts and transactions cannot run here"))
     }
 
     /// Returns the text of INFO for the running script.

@@ -13,9 +13,8 @@ use crate::api::spec::{Outcome, Spec};
 
 /// Returns the error for a request that needs more than the [load limit](super::CommandLimits::load_bytes_max).
 pub fn load_too_large() -> Error {
-    Error::Other(
-        "OOM the spilled values of the request exceed 64 MiB and half of maxmemory, or buffer_command_max_bytes of INFO. Use fewer keys, or give the node more memory"
-            .to_owned(),
+    Error::other(
+        "OOM the spilled values of the request exceed 64 MiB and half of maxmemory, or buffer_command_max_bytes of INFO. Use fewer keys, or give the node more memory",
     )
 }
 

@@ -130,7 +130,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 fn run_read_only(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let operations = parse(args)?;
     if operations.iter().any(|it| !matches!(it.action, BitfieldAction::Get)) {
-        return Err(Error::Other("ERR BITFIELD_RO only supports the GET subcommand".to_owned()));
+        return Err(Error::other("ERR BITFIELD_RO only supports the GET subcommand"));
     }
     read(cx, args.at(1), &operations, reply)
 }
@@ -168,7 +168,7 @@ fn parse(args: Args<'_>) -> Result<Vec<BitfieldOperation>, Error> {
         }
         let integer = IntegerType::parse(args.at(at + 1)).ok_or_else(|| {
             let text = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
-            Error::Other(text.to_owned())
+            Error::other(text)
         })?;
         let offset = match args.at(at + 2) {
             [b'#', number @ ..] => {
@@ -195,6 +195,6 @@ fn parse_overflow(word: &[u8]) -> Result<Overflow, Error> {
         () if is("wrap") => Ok(Overflow::Wrap),
         () if is("sat") => Ok(Overflow::Saturate),
         () if is("fail") => Ok(Overflow::Fail),
-        () => Err(Error::Other("ERR Invalid OVERFLOW type specified".to_owned())),
+        () => Err(Error::other("ERR Invalid OVERFLOW type specified")),
     }
 }

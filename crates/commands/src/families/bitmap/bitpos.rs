@@ -35,7 +35,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
     let wanted = parse_bit(args.at(2))
-        .ok_or_else(|| Error::Other("ERR The bit argument must be 1 or 0.".to_owned()))?;
+        .ok_or_else(|| Error::other("ERR The bit argument must be 1 or 0."))?;
     if args.len() > 6 {
         return Err(Error::Syntax);
     }

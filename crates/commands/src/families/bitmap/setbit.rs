@@ -32,7 +32,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
     let offset = parse_offset(args.at(2))?;
     let is_set = parse_bit(args.at(3))
-        .ok_or_else(|| Error::Other("ERR bit is not an integer or out of range".to_owned()))?;
+        .ok_or_else(|| Error::other("ERR bit is not an integer or out of range"))?;
 
     let old = cx.string(key)?.and_then(|value| value.get(offset / 8)).copied();
     let byte = old.unwrap_or_default();

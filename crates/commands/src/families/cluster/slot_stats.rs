@@ -31,8 +31,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
             let first = parse_slot(args.at(3))?;
             let last = parse_slot(args.at(4))?;
             if first > last {
-                return Err(error(&format!(
-                    "Start slot number {first} is greater than end slot number {last}"
+                return Err(Error::Other(format!(
+                    "ERR Start slot number {first} is greater than end slot number {last}"
                 )));
             }
             Slot::all().filter(|slot| (first..=last).contains(slot)).filter_map(count).collect()
@@ -45,10 +45,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
             counts
         }
         _ => {
-            return Err(Error::SubcommandArguments {
-                command: "cluster",
-                subcommand: typed(args.at(1)),
-            });
+            return Err(Error::subcommand_arguments("cluster", args));
         }
     };
     reply.array(counts.len());
@@ -63,13 +60,15 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 }
 
 fn parse_slot(word: &[u8]) -> Result<Slot, Error> {
-    parse_integer(word).and_then(slot_of).ok_or_else(|| error("Invalid or out of range slot"))
+    parse_integer(word)
+        .and_then(slot_of)
+        .ok_or_else(|| Error::other("ERR Invalid or out of range slot"))
 }
 
 /// Returns the limit of ORDERBY, and whether the order is ascending.
 fn parse_order(args: Args<'_>) -> Result<(usize, bool), Error> {
     if !args.at(3).eq_ignore_ascii_case(b"key-count") {
-        return Err(error("Unrecognized sort metric for ORDERBY."));
+        return Err(Error::other("ERR Unrecognized sort metric for ORDERBY."));
     }
     let mut limit = None;
     let mut is_ascending = None;
@@ -82,7 +81,7 @@ fn parse_order(args: Args<'_>) -> Result<(usize, bool), Error> {
             _ => return Err(Error::Syntax),
         };
         if is_repeated {
-            return Err(error("Multiple filters of the same type are disallowed."));
+            return Err(Error::other("ERR Multiple filters of the same type are disallowed."));
         }
     }
     Ok((limit.unwrap_or(DEFAULT_LIMIT), is_ascending == Some(true)))
@@ -90,11 +89,7 @@ fn parse_order(args: Args<'_>) -> Result<(usize, bool), Error> {
 
 fn parse_limit(word: &[u8]) -> Result<usize, Error> {
     let limit = parse_integer(word).and_then(|it| usize::try_from(it).ok());
-    limit
-        .filter(|it| (1..=SLOT_COUNT).contains(it))
-        .ok_or_else(|| error("Limit has to lie in between 1 and 16384 (maximum number of slots)."))
-}
-
-fn error(problem: &str) -> Error {
-    Error::Other(format!("ERR {problem}"))
+    limit.filter(|it| (1..=SLOT_COUNT).contains(it)).ok_or_else(|| {
+        Error::other("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).")
+    })
 }

@@ -39,18 +39,15 @@ fn without_session(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) 
 fn write(args: Args<'_>, now_millis: u64, is_persistent: bool, reply: &mut Reply<'_>) -> Outcome {
     let local = parse_integer(args.at(1)).ok_or(Error::NotAnInteger)?;
     if !(0..=1).contains(&local) {
-        return Err(Error::Other(
-            "ERR value is out of range, value must between 0 and 1".to_owned(),
-        ));
+        return Err(Error::other("ERR value is out of range, value must between 0 and 1"));
     }
     if parse_integer(args.at(2)).is_none_or(|replicas| replicas < 0) {
-        return Err(Error::Other("ERR value is out of range, must be positive".to_owned()));
+        return Err(Error::other("ERR value is out of range, must be positive"));
     }
     super::wait::check_timeout(now_millis, args.at(3))?;
     if local == 1 && !is_persistent {
-        return Err(Error::Other(
-            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
-                .to_owned(),
+        return Err(Error::other(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         ));
     }
     reply.array(2);

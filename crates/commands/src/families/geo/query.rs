@@ -58,7 +58,7 @@ impl<'a> GeoQuery<'a> {
                 let count = parse_integer(args.at(at + 1)).ok_or(Error::NotAnInteger)?;
                 match usize::try_from(count) {
                     Ok(count @ 1..) => self.count = count,
-                    _ => return Err(Error::Other("ERR COUNT must be > 0".to_owned())),
+                    _ => return Err(Error::other("ERR COUNT must be > 0")),
                 }
                 return Ok(2);
             }
@@ -83,7 +83,7 @@ impl<'a> GeoQuery<'a> {
         }
         if self.takes_any && self.count == 0 {
             let text = "ERR the ANY argument requires COUNT argument";
-            return Err(Error::Other(text.to_owned()));
+            return Err(Error::other(text));
         }
         if self.count > 0 && !self.takes_any && self.order.is_none() {
             self.order = Some(SortOrder::Ascending);
@@ -163,14 +163,14 @@ pub(super) fn point_of(points: SortedSetView<'_>, member: &[u8]) -> Result<GeoPo
     let score = points.score(member);
     score
         .map(GeoPoint::of_score)
-        .ok_or_else(|| Error::Other("ERR could not decode requested zset member".to_owned()))
+        .ok_or_else(|| Error::other("ERR could not decode requested zset member"))
 }
 
 /// Reads a radius and its unit. Returns it in metres, with the metres in the unit.
 pub(super) fn parse_radius(radius: &[u8], unit: &[u8]) -> Result<(SearchShape, f64), Error> {
     let length = parse_length(radius, "radius")?;
     if length < 0.0 {
-        return Err(Error::Other("ERR radius cannot be negative".to_owned()));
+        return Err(Error::other("ERR radius cannot be negative"));
     }
     let unit = parse_unit(unit)?;
     Ok((SearchShape::Circle { radius: length * unit }, unit))
@@ -185,7 +185,7 @@ pub(super) fn parse_box(
     let width = parse_length(width, "width")?;
     let height = parse_length(height, "height")?;
     if width < 0.0 || height < 0.0 {
-        return Err(Error::Other("ERR height or width cannot be negative".to_owned()));
+        return Err(Error::other("ERR height or width cannot be negative"));
     }
     let unit = parse_unit(unit)?;
     Ok((SearchShape::Box { width: width * unit, height: height * unit }, unit))

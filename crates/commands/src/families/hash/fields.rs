@@ -20,13 +20,17 @@ pub(super) fn fields<'a>(
     invalid_count: &str,
 ) -> Result<impl ExactSizeIterator<Item = &'a [u8]>, Error> {
     if !args.get(at).is_some_and(|word| word.eq_ignore_ascii_case(b"fields")) {
-        return Err(other("Mandatory argument FIELDS is missing or not at the right position"));
+        return Err(Error::other(
+            "ERR Mandatory argument FIELDS is missing or not at the right position",
+        ));
     }
     let first = at + 2;
     let count = args.get(at + 1).and_then(parse_integer).filter(|count| *count > 0);
-    let count = count.ok_or_else(|| other(invalid_count))?;
+    let count = count.ok_or_else(|| Error::other(invalid_count))?;
     if usize::try_from(count) != Ok(args.len().saturating_sub(first)) {
-        return Err(other("The `numfields` parameter must match the number of arguments"));
+        return Err(Error::other(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
     }
     Ok((first..args.len()).map(move |at| args.at(at)))
 }
@@ -43,16 +47,11 @@ pub(super) fn deadline(
 ) -> Result<UnixMillis, Error> {
     let number = parse_integer(number).ok_or(Error::NotAnInteger)?;
     if number < 0 {
-        return Err(other("invalid expire time, must be >= 0"));
+        return Err(Error::other("ERR invalid expire time, must be >= 0"));
     }
     let deadline = kind.millis(number, now).filter(|deadline| *deadline <= DEADLINE_MAX);
     deadline
         .and_then(|deadline| u64::try_from(deadline).ok())
         .map(UnixMillis)
         .ok_or(Error::InvalidExpireTime { command })
-}
-
-/// Returns an error whose text only these commands need.
-pub(super) fn other(text: &str) -> Error {
-    Error::Other(format!("ERR {text}"))
 }

@@ -84,7 +84,8 @@ fn expire(
     let deadline = fields::deadline(kind, args.at(2), now, command)?;
     let condition = ExpireCondition::from_option(args.at(3));
     let fields_at = if condition == ExpireCondition::None { 3 } else { 4 };
-    let fields = fields::fields(args, fields_at, "Parameter `numFields` should be greater than 0")?;
+    let fields =
+        fields::fields(args, fields_at, "ERR Parameter `numFields` should be greater than 0")?;
     reply.array(fields.len());
     for field in fields {
         let outcome = match hash.view().field(now, field) {

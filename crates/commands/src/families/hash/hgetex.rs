@@ -79,7 +79,8 @@ fn get_and(
     // A key of another type is refused before anything else is.
     let mut hash = cx.edit::<Hash>(args.at(1))?;
     let (then, fields_at) = parse(args, now)?;
-    let fields = fields::fields(args, fields_at, "Number of fields must be a positive integer")?;
+    let fields =
+        fields::fields(args, fields_at, "ERR Number of fields must be a positive integer")?;
     let found = args.iter().skip(fields_at + 2).filter_map(|field| hash.view().field(now, field));
     reply.check_room(found.map(|field| Reply::bulk_bytes(field.value)).sum())?;
     reply.array(fields.len());

@@ -54,7 +54,7 @@ fn add_integer(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
 fn add_float(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let amount = LongDouble::parse(args.at(3)).ok_or(Error::NotAFloat)?;
     if amount == LongDouble::Infinite {
-        return Err(Error::Other("ERR value is NaN or Infinity".into()));
+        return Err(Error::other("ERR value is NaN or Infinity"));
     }
     let sum = replace(cx, args, |old| {
         let old = LongDouble::parse(old).ok_or_else(|| invalid("a float"))?;

@@ -34,7 +34,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let now = cx.now();
     let mut hash = cx.edit::<Hash>(args.at(1))?;
-    let fields = fields::fields(args, 2, "Number of fields must be a positive integer")?;
+    let fields = fields::fields(args, 2, "ERR Number of fields must be a positive integer")?;
     reply.array(fields.len());
     for field in fields {
         reply.integer(match hash.view().field(now, field).map(|field| field.deadline) {

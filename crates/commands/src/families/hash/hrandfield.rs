@@ -100,7 +100,7 @@ impl SampleOptions {
             Some(_) => return Err(Error::Syntax),
         };
         if with_values && count.abs() > i64::MAX / 2 {
-            return Err(Error::Other("ERR value is out of range".into()));
+            return Err(Error::other("ERR value is out of range"));
         }
         Ok(Some(Self { count, with_values }))
     }

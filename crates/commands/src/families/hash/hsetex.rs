@@ -19,7 +19,7 @@
 
 use annulet_store::value::{Hash, HashEdit, HashView};
 
-use super::fields::{self, other};
+use super::fields;
 use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 use crate::api::replay::move_fields_last;
@@ -111,11 +111,13 @@ impl HsetexOptions {
                 b"fxx" => set(&mut condition, || Ok(SetCondition::Exists), ONE_CONDITION)?,
                 b"keepttl" => set(&mut lifetime, || Ok(TtlOption::AsBefore), ONE_LIFETIME)?,
                 option => {
-                    let unknown =
-                        || other(&format!("unknown argument: {}", typed(args.at(at - 1))));
+                    let unknown = || {
+                        Error::Other(format!("ERR unknown argument: {}", typed(args.at(at - 1))))
+                    };
                     let kind = ExpiryFormat::from_option(option).ok_or_else(unknown)?;
                     let until = || {
-                        let number = args.get(at).ok_or_else(|| other("missing expire time"))?;
+                        let number =
+                            args.get(at).ok_or_else(|| Error::other("ERR missing expire time"))?;
                         fields::deadline(kind, number, now, SPEC.name).map(TtlOption::Until)
                     };
                     set(&mut lifetime, until, ONE_LIFETIME)?;
@@ -123,12 +125,13 @@ impl HsetexOptions {
                 }
             }
         }
-        Err(other("missing FIELDS argument"))
+        Err(Error::other("ERR missing FIELDS argument"))
     }
 }
 
-const ONE_CONDITION: &str = "Only one of FXX or FNX arguments can be specified";
-const ONE_LIFETIME: &str = "Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
+const ONE_CONDITION: &str = "ERR Only one of FXX or FNX arguments can be specified";
+const ONE_LIFETIME: &str =
+    "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
 
 /// Sets an option, which may be given once.
 fn set<T>(
@@ -137,7 +140,7 @@ fn set<T>(
     twice: &str,
 ) -> Outcome {
     if option.is_some() {
-        return Err(other(twice));
+        return Err(Error::other(twice));
     }
     *option = Some(value()?);
     Ok(())
@@ -150,8 +153,9 @@ fn check_count(args: Args<'_>, at: usize) -> Result<usize, Error> {
         return Err(SPEC.wrong_arity());
     }
     let count = parse_integer(args.at(at)).and_then(|count| i32::try_from(count).ok());
-    let count =
-        count.filter(|count| *count > 0).ok_or_else(|| other("invalid number of fields"))?;
+    let count = count
+        .filter(|count| *count > 0)
+        .ok_or_else(|| Error::other("ERR invalid number of fields"))?;
     if args.len() - first == 2 * count as usize { Ok(first) } else { Err(SPEC.wrong_arity()) }
 }
 

@@ -74,7 +74,7 @@ fn each(
 ) -> Outcome {
     let now = cx.now();
     let hash = cx.view::<Hash>(args.at(1))?;
-    let fields = fields::fields(args, 2, "Number of fields must be a positive integer")?;
+    let fields = fields::fields(args, 2, "ERR Number of fields must be a positive integer")?;
     reply.array(fields.len());
     for field in fields {
         let field = hash.and_then(|hash| hash.field(now, field));

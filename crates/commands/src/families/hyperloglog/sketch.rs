@@ -32,7 +32,7 @@ pub(super) fn encoding(value: &[u8]) -> Result<Encoding, Error> {
         }
         _ => {
             let text = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-            Err(Error::Other(text.to_owned()))
+            Err(Error::other(text))
         }
     }
 }
@@ -115,7 +115,7 @@ impl Registers {
 }
 
 fn damaged() -> Error {
-    Error::Other("INVALIDOBJ Corrupted HLL object detected".to_owned())
+    Error::other("INVALIDOBJ Corrupted HLL object detected")
 }
 
 #[cfg(test)]

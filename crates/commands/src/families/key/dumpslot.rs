@@ -43,7 +43,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let cursor = str::from_utf8(args.at(2)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(Error::NotAnInteger)?;
     if cx.nested().is_ok() {
-        return Err(Error::Other("ERR DUMPSLOT cannot run in a script or transaction".to_owned()));
+        return Err(Error::other("ERR DUMPSLOT cannot run in a script or transaction"));
     }
     let now = cx.now();
     let kind = cx.db().kind();

@@ -39,11 +39,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let RestoreOptions { replaces, is_absolute, idle_seconds, frequency } =
         RestoreOptions::parse(args)?;
     if !replaces && cx.exists(key) {
-        return Err(Error::Other("BUSYKEY Target key name already exists.".to_owned()));
+        return Err(Error::other("BUSYKEY Target key name already exists."));
     }
     let millis = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
-    let millis = u64::try_from(millis)
-        .map_err(|_| Error::Other("ERR Invalid TTL value, must be >= 0".to_owned()))?;
+    let millis =
+        u64::try_from(millis).map_err(|_| Error::other("ERR Invalid TTL value, must be >= 0"))?;
     let expiry = match millis {
         0 => Expiry::Never,
         _ if is_absolute => Expiry::At(UnixMillis(millis)),

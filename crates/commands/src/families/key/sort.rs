@@ -140,7 +140,7 @@ fn sort(cx: &mut Context<'_>, options: &SortOptions<'_>, members: &mut Vec<&[u8]
             let value = reader.value(cx, options.by.unwrap_or(b"#"), member)?;
             let weight = value.map_or(Some(0.0), |value| double::parse_weight(&value));
             let text = "ERR One or more scores can't be converted into double";
-            weighted.push((weight.ok_or_else(|| Error::Other(text.to_owned()))?, member));
+            weighted.push((weight.ok_or_else(|| Error::other(text))?, member));
         }
         weighted.sort_unstable_by(|a, b| directed(a.partial_cmp(b).unwrap_or(Ordering::Equal)));
         members.extend(weighted.into_iter().map(|(_, member)| member));

@@ -178,9 +178,8 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 
 /// Returns the error for an internal request that is not valid.
 pub(crate) fn damaged() -> Error {
-    Error::Other(
-        "ERR a request between nodes is not valid; check that all nodes run the same release"
-            .to_owned(),
+    Error::other(
+        "ERR a request between nodes is not valid; check that all nodes run the same release",
     )
 }
 

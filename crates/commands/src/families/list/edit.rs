@@ -68,8 +68,8 @@ fn set(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         return Err(Error::NoSuchKey);
     }
     let index = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
-    let position = position(index, list.view().len())
-        .ok_or_else(|| Error::Other("ERR index out of range".to_owned()))?;
+    let position =
+        position(index, list.view().len()).ok_or_else(|| Error::other("ERR index out of range"))?;
     list.apply(ListEdit::Set { position, member: args.at(3) });
     reply.ok();
     Ok(())

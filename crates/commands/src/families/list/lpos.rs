@@ -41,7 +41,6 @@ impl LposOptions {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let mut search = Self { rank: 1, count: None, compared_max: usize::MAX };
         let mut options = args.iter().skip(3);
-        let other = |text: &str| Error::Other(text.to_owned());
         while let Some(option) = options.next() {
             let value = options.next().ok_or(Error::Syntax)?;
             let number = || parse_integer(value);
@@ -49,23 +48,25 @@ impl LposOptions {
             match option.to_ascii_lowercase().as_slice() {
                 b"rank" => match number().ok_or(Error::NotAnInteger)? {
                     0 => {
-                        return Err(other(
+                        return Err(Error::other(
                             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list",
                         ));
                     }
                     i64::MIN => {
-                        return Err(other(
+                        return Err(Error::other(
                             "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
                         ));
                     }
                     rank => search.rank = rank,
                 },
                 b"count" => {
-                    let count = limit().ok_or_else(|| other("ERR COUNT can't be negative"))?;
+                    let count =
+                        limit().ok_or_else(|| Error::other("ERR COUNT can't be negative"))?;
                     search.count = Some(count);
                 }
                 b"maxlen" => {
-                    let max = limit().ok_or_else(|| other("ERR MAXLEN can't be negative"))?;
+                    let max =
+                        limit().ok_or_else(|| Error::other("ERR MAXLEN can't be negative"))?;
                     search.compared_max = if max == 0 { usize::MAX } else { max };
                 }
                 _ => return Err(Error::Syntax),

@@ -150,7 +150,7 @@ fn sha1(scripts: &ScriptCache, word: &[u8]) -> Result<Option<Arc<Script>>, Error
 
 /// Returns the error for a SHA1 that no node knows.
 pub fn no_script() -> Error {
-    Error::Other("NOSCRIPT No matching script. Please use EVAL.".to_owned())
+    Error::other("NOSCRIPT No matching script. Please use EVAL.")
 }
 
 /// Compiles a script, for SCRIPT LOAD. Some long texts take minutes, so `is_cancelled` is asked meanwhile.
@@ -227,11 +227,11 @@ fn run(
 
 /// Returns the argument `numkeys` of a request.
 pub(super) fn key_count(args: Args<'_>) -> Result<usize, Error> {
-    let other = |text: &str| Error::Other(text.to_owned());
     let keys = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
-    let keys = usize::try_from(keys).map_err(|_| other("ERR Number of keys can't be negative"))?;
+    let keys =
+        usize::try_from(keys).map_err(|_| Error::other("ERR Number of keys can't be negative"))?;
     if keys > args.len() - 3 {
-        return Err(other("ERR Number of keys can't be greater than number of args"));
+        return Err(Error::other("ERR Number of keys can't be greater than number of args"));
     }
     Ok(keys)
 }
@@ -244,7 +244,6 @@ pub(super) fn run_script(
     script: &Script,
     is_read_only: bool,
 ) -> Outcome {
-    let other = |text: &str| Error::Other(text.to_owned());
     let table = cx.nested()?.dispatcher;
     let supervisor = cx.nested()?.supervisor;
     let flags = script.flags();
@@ -257,7 +256,9 @@ pub(super) fn run_script(
         return Err(refusal.clone());
     }
     if is_read_only && declares_writes(script) {
-        return Err(other("ERR Can not execute a script with write flag using *_ro command."));
+        return Err(Error::other(
+            "ERR Can not execute a script with write flag using *_ro command.",
+        ));
     }
     if script.may_take_long() {
         cx.budget(Cost::Unknown)?;
@@ -475,22 +476,21 @@ fn command(
     args: Args<'_>,
     is_read_only: bool,
 ) -> Result<&'static Spec, Error> {
-    let other = |text: &str| Error::Other(text.to_owned());
     let spec = table.resolve(args).map_err(|error| match error {
         Error::WrongArity { .. } => {
-            other("ERR Wrong number of args calling Redis command from script")
+            Error::other("ERR Wrong number of args calling Redis command from script")
         }
         // The reason why the command is not supported.
         Error::Restriction(_) | Error::Other(_) => error,
-        _ => other("ERR Unknown Redis command called from script"),
+        _ => Error::other("ERR Unknown Redis command called from script"),
     })?;
     if spec.flags.contains(Flags::NO_SCRIPT) {
-        return Err(other("ERR This Redis command is not allowed from script"));
+        return Err(Error::other("ERR This Redis command is not allowed from script"));
     }
     let publishes = matches!(spec.run, Run::PubSub(PubSub::Publish(_)));
     let has_effects = spec.is_write() || publishes || spec.flags.contains(Flags::MAY_REPLICATE);
     if is_read_only && has_effects {
-        return Err(other("ERR Write commands are not allowed from read-only scripts."));
+        return Err(Error::other("ERR Write commands are not allowed from read-only scripts."));
     }
     Ok(spec)
 }

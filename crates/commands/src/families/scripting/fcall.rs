@@ -36,11 +36,12 @@ pub fn is_fcall(spec: &Spec) -> bool {
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_read_only: bool) -> Outcome {
-    let other = |text: &str| Error::Other(text.to_owned());
     let supervisor = cx.nested()?.supervisor;
-    let script =
-        supervisor.functions().find(args.at(1)).ok_or_else(|| other("ERR Function not found"))?;
-    parse_integer(args.at(2)).ok_or_else(|| other("ERR Bad number of keys provided"))?;
+    let script = supervisor
+        .functions()
+        .find(args.at(1))
+        .ok_or_else(|| Error::other("ERR Function not found"))?;
+    parse_integer(args.at(2)).ok_or_else(|| Error::other("ERR Bad number of keys provided"))?;
     let keys = eval::key_count(args)?;
     supervisor.note_fcall(Some(args));
     let outcome = eval::run_script(cx, (args, keys), reply, &script, is_read_only);

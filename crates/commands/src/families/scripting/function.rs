@@ -105,7 +105,7 @@ fn list(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
         if !has_code && word.eq_ignore_ascii_case(b"withcode") {
             has_code = true;
         } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-            let missing = || Error::Other("ERR library name argument was not given".to_owned());
+            let missing = || Error::other("ERR library name argument was not given");
             pattern = Some(Glob::ignoring_case(words.next().ok_or_else(missing)?)?);
         } else {
             return Err(Error::Other(format!("ERR Unknown argument {}", printable(word))));

@@ -71,7 +71,7 @@ pub(crate) const FLUSH: Spec = Spec {
 /// Runs SCRIPT FLUSH on this node.
 fn flush(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if !is_flush(args) {
-        return Err(Error::Other("ERR SCRIPT FLUSH only support SYNC|ASYNC option".to_owned()));
+        return Err(Error::other("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     cx.server.scripts().flush();
     reply.ok();
@@ -129,7 +129,7 @@ impl KillOutcome {
                 "UNKILLABLE Sorry the script already executed write commands against the dataset. Wait until it ends, or roll it back with SCRIPT KILL FORCE."
             }
         };
-        Err(Error::Other(reason.to_owned()))
+        Err(Error::other(reason))
     }
 }
 

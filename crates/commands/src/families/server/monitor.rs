@@ -25,5 +25,5 @@ pub(crate) const SPEC: Spec = Spec {
 
 /// Refuses MONITOR within a transaction. Outside of one the DataNode runs it, which knows the subscribers.
 fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, _reply: &mut Reply<'_>) -> Outcome {
-    Err(Error::Other("ERR MONITOR isn't allowed for DENY BLOCKING client".to_owned()))
+    Err(Error::other("ERR MONITOR isn't allowed for DENY BLOCKING client"))
 }

@@ -35,5 +35,5 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
 pub(super) fn require_data_directory(cx: &SessionContext<'_>) -> Outcome {
     let missing =
         "ERR this node has no data directory; start it with --data-dir, or use \"annulet backup\"";
-    cx.server.is_persistent().then_some(()).ok_or_else(|| Error::Other(missing.to_owned()))
+    cx.server.is_persistent().then_some(()).ok_or_else(|| Error::other(missing))
 }

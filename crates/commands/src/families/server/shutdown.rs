@@ -40,7 +40,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, _reply: &mut Reply<'_>) -> O
         return Err(Error::Syntax);
     }
     if abort > 0 {
-        return Err(Error::Other("ERR No shutdown in progress.".to_owned()));
+        return Err(Error::other("ERR No shutdown in progress."));
     }
     if save > 0 {
         super::save::require_data_directory(cx)?;

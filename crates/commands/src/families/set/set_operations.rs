@@ -226,19 +226,18 @@ fn store(
 }
 
 fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let other = |text: &str| Error::Other(text.to_owned());
     let keys = parse_integer(args.at(1)).and_then(|keys| usize::try_from(keys).ok());
     let keys = keys
         .filter(|keys| *keys > 0)
-        .ok_or_else(|| other("ERR numkeys should be greater than 0"))?;
+        .ok_or_else(|| Error::other("ERR numkeys should be greater than 0"))?;
     if keys > args.len() - 2 {
-        return Err(other("ERR Number of keys can't be greater than number of args"));
+        return Err(Error::other("ERR Number of keys can't be greater than number of args"));
     }
     let limit = match (args.get(2 + keys), args.get(3 + keys)) {
         (None, _) => 0,
         (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
             let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or_else(|| other("ERR LIMIT can't be negative"))?;
+            let limit = limit.ok_or_else(|| Error::other("ERR LIMIT can't be negative"))?;
             if args.len() > keys + 4 {
                 return Err(Error::Syntax);
             }

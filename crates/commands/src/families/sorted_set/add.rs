@@ -112,17 +112,18 @@ fn add(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if words == 0 || words % 2 == 1 {
         return Err(Error::Syntax);
     }
-    let other = |text: &str| Err(Error::Other(text.to_owned()));
     if options.contradict() {
-        return other("ERR XX and NX options at the same time are not compatible");
+        return Err(Error::other("ERR XX and NX options at the same time are not compatible"));
     }
     let greater = options.only_greater;
     let less = options.only_less;
     if (greater && less) || (options.only_new && (greater || less)) {
-        return other("ERR GT, LT, and/or NX options at the same time are not compatible");
+        return Err(Error::other(
+            "ERR GT, LT, and/or NX options at the same time are not compatible",
+        ));
     }
     if options.increments && words > 2 {
-        return other("ERR INCR option supports a single increment-element pair");
+        return Err(Error::other("ERR INCR option supports a single increment-element pair"));
     }
     let pairs = (at..args.len()).step_by(2).map(|at| Ok((score(args.at(at))?, args.at(at + 1))));
     let pairs: SmallVec<(f64, &[u8]), 4> = pairs.collect::<Result<_, Error>>()?;
@@ -155,7 +156,7 @@ pub(crate) fn run(
         let old = set.view().score(member);
         let new = old.filter(|_| options.increments).map_or(score, |old| old + score);
         if new.is_nan() {
-            return Err(Error::Other("ERR resulting score is not a number (NaN)".to_owned()));
+            return Err(Error::other("ERR resulting score is not a number (NaN)"));
         }
         last = options.allow(old, new).then_some(new);
         if last.is_some() {

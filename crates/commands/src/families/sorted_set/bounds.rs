@@ -52,14 +52,13 @@ impl<'a> RangeLimits<'a> {
             }
             RangeKind::Score => {
                 let ends = score_bound(low).zip(score_bound(high));
-                let invalid = || Error::Other("ERR min or max is not a float".to_owned());
+                let invalid = || Error::other("ERR min or max is not a float");
                 let (low, high) = ends.ok_or_else(invalid)?;
                 Ok(Self::Score(low, high))
             }
             RangeKind::Lex => {
                 let ends = lex_bound(low).zip(lex_bound(high));
-                let invalid =
-                    || Error::Other("ERR min or max not valid string range item".to_owned());
+                let invalid = || Error::other("ERR min or max not valid string range item");
                 let (low, high) = ends.ok_or_else(invalid)?;
                 Ok(Self::Lex(low, high))
             }

@@ -42,7 +42,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         Some(_) => return Err(Error::Syntax),
     };
     if with_scores && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
-        return Err(Error::Other("ERR value is out of range".to_owned()));
+        return Err(Error::other("ERR value is out of range"));
     }
     let mut random = cx.random(args.at(1));
     if let Some(count) = count {

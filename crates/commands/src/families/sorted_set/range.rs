@@ -148,16 +148,17 @@ impl<'a> RangeQuery<'a> {
         }
         let by = by.unwrap_or(RangeKind::Rank);
         let reversed = reversed.unwrap_or(false);
-        let other = |text: &str| Err(Error::Other(text.to_owned()));
         // As in Redis, which takes a count of -1 for none.
         let limit = limit.filter(|(_, count)| by != RangeKind::Rank || *count != -1);
         if limit.is_some() && by == RangeKind::Rank {
-            return other(
+            return Err(Error::other(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
-            );
+            ));
         }
         if with_scores && by == RangeKind::Lex {
-            return other("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+            return Err(Error::other(
+                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            ));
         }
         let first = args.at(at);
         let second = args.at(at + 1);

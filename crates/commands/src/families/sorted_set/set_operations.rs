@@ -228,9 +228,8 @@ impl SetOperationArgs {
                 b"weights" if operation != SetOperation::Difference => {
                     for (_, weight) in &mut query.sources {
                         let word = words.next().ok_or(Error::Syntax)?;
-                        *weight = score(word).map_err(|_| {
-                            Error::Other("ERR weight value is not a float".to_owned())
-                        })?;
+                        *weight = score(word)
+                            .map_err(|_| Error::other("ERR weight value is not a float"))?;
                     }
                 }
                 b"aggregate" if operation != SetOperation::Difference => {
@@ -355,11 +354,11 @@ fn store(
 }
 
 fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let other = |text: &str| Error::Other(text.to_owned());
     let keys = parse_integer(args.at(1)).ok_or(Error::NotAnInteger)?;
     let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0);
-    let keys =
-        keys.ok_or_else(|| other("ERR at least 1 input key is needed for 'zintercard' command"))?;
+    let keys = keys.ok_or_else(|| {
+        Error::other("ERR at least 1 input key is needed for 'zintercard' command")
+    })?;
     if keys > args.len() - 2 {
         return Err(Error::Syntax);
     }
@@ -368,7 +367,7 @@ fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
         (None, _) => 0,
         (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
             let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or_else(|| other("ERR LIMIT can't be negative"))?;
+            let limit = limit.ok_or_else(|| Error::other("ERR LIMIT can't be negative"))?;
             if args.len() > keys + 4 {
                 return Err(Error::Syntax);
             }

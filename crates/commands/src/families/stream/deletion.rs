@@ -46,7 +46,6 @@ struct DeletionOptions {
 impl DeletionOptions {
     /// Reads the options from position `at` on, in any order.
     fn parse(args: Args<'_>, mut at: usize) -> Result<Self, Error> {
-        let error = |problem| Error::Other(format!("ERR {problem}"));
         let mut policy = None;
         let mut id_positions = None;
         while let Some(option) = args.get(at) {
@@ -58,11 +57,13 @@ impl DeletionOptions {
                 && let Some(count) = args.get(at + 1)
             {
                 let Some(Ok(count @ 1..)) = parse_integer(count).map(usize::try_from) else {
-                    return Err(error("Number of IDs must be a positive integer"));
+                    return Err(Error::other("ERR Number of IDs must be a positive integer"));
                 };
                 let first = at + 2;
                 if count > args.len() - first {
-                    return Err(error("The `numids` parameter must match the number of arguments"));
+                    return Err(Error::other(
+                        "ERR The `numids` parameter must match the number of arguments",
+                    ));
                 }
                 at = first + count;
                 id_positions = Some(first..at);

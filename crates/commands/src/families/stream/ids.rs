@@ -44,7 +44,7 @@ pub(super) fn number(text: &[u8]) -> Result<u64, Error> {
 }
 
 fn invalid() -> Error {
-    Error::Other("ERR Invalid stream ID specified as stream command argument".into())
+    Error::other("ERR Invalid stream ID specified as stream command argument")
 }
 
 /// Reads the start of a range: `-`, an id, or `(` and the id before it.
@@ -52,7 +52,7 @@ pub(super) fn parse_start(text: &[u8]) -> Result<StreamId, Error> {
     match text.strip_prefix(b"(") {
         Some(excluded) if !excluded.is_empty() => parse(excluded, 0)?
             .next()
-            .ok_or_else(|| Error::Other("ERR invalid start ID for the interval".into())),
+            .ok_or_else(|| Error::other("ERR invalid start ID for the interval")),
         _ => parse_bound(text, 0),
     }
 }
@@ -62,7 +62,7 @@ pub(super) fn parse_end(text: &[u8]) -> Result<StreamId, Error> {
     match text.strip_prefix(b"(") {
         Some(excluded) if !excluded.is_empty() => parse(excluded, u64::MAX)?
             .previous()
-            .ok_or_else(|| Error::Other("ERR invalid end ID for the interval".into())),
+            .ok_or_else(|| Error::other("ERR invalid end ID for the interval")),
         _ => parse_bound(text, u64::MAX),
     }
 }

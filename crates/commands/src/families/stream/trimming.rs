@@ -44,7 +44,8 @@ impl TrimOptions {
         if option.eq_ignore_ascii_case(b"limit") {
             let limit = parse_integer(value).ok_or(Error::NotAnInteger)?;
             let limit = u64::try_from(limit);
-            self.limit = Some(limit.map_err(|_| error("The LIMIT argument must be >= 0."))?);
+            self.limit =
+                Some(limit.map_err(|_| Error::other("ERR The LIMIT argument must be >= 0."))?);
             return Ok(Some(at + 2));
         }
         let is_length = option.eq_ignore_ascii_case(b"maxlen");
@@ -53,7 +54,7 @@ impl TrimOptions {
         }
         if self.remains.is_some() {
             let problem = "MAXLEN and MINID options at the same time are not compatible";
-            return Err(error(&format!("syntax error, {problem}")));
+            return Err(Error::Other(format!("ERR syntax error, {problem}")));
         }
         let (value, end) = match (value, args.get(at + 2)) {
             (b"~" | b"=", Some(next)) => (next, at + 3),
@@ -78,7 +79,7 @@ impl TrimOptions {
             }
             _ => return Ok(()),
         };
-        Err(error(&format!("syntax error, {problem}")))
+        Err(Error::Other(format!("ERR syntax error, {problem}")))
     }
 
     /// Declares the cost of trimming the stream at `key`.
@@ -125,9 +126,5 @@ pub(super) fn drop_limit(words: &mut CommandArgs<'_>) {
 
 fn length(value: &[u8]) -> Result<u64, Error> {
     let length = parse_integer(value).ok_or(Error::NotAnInteger)?;
-    u64::try_from(length).map_err(|_| error("The MAXLEN argument must be >= 0."))
-}
-
-fn error(problem: &str) -> Error {
-    Error::Other(format!("ERR {problem}"))
+    u64::try_from(length).map_err(|_| Error::other("ERR The MAXLEN argument must be >= 0."))
 }

@@ -106,7 +106,7 @@ impl XaddArgs {
         }
         if matches!(id, NewId::Given(StreamId::MIN)) {
             let problem = "ERR The ID specified in XADD must be greater than 0-0";
-            return Err(Error::Other(problem.into()));
+            return Err(Error::other(problem));
         }
         Ok(Self { trimming, creates_stream, id, fields })
     }
@@ -125,7 +125,7 @@ impl NewId {
         let Some(next) = last.next() else {
             let problem =
                 "ERR The stream has exhausted the last possible ID, unable to add more items";
-            return Err(Error::Other(problem.into()));
+            return Err(Error::other(problem));
         };
         let id = match self {
             Self::Time => next.max(StreamId::new(now.0, 0)),

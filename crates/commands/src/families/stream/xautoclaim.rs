@@ -92,7 +92,7 @@ impl XautoclaimArgs {
             let value = options.next().filter(|_| option.eq_ignore_ascii_case(b"count"));
             let count = parse_integer(value.ok_or(Error::Syntax)?);
             let count = count.filter(|count| (1..=COUNT_MAX).contains(count));
-            let count = count.ok_or_else(|| Error::Other("ERR COUNT must be > 0".into()))?;
+            let count = count.ok_or_else(|| Error::other("ERR COUNT must be > 0"))?;
             request.count = count as usize;
         }
         Ok(request)

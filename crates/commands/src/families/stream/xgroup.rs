@@ -33,10 +33,9 @@ pub(crate) const SPEC: Spec = Spec {
 /// Returns the stream of a subcommand that needs one.
 fn stream<'c>(cx: &'c mut Context<'_>, key: &[u8]) -> Result<StreamView<'c>, Error> {
     cx.view::<Stream>(key)?.ok_or_else(|| {
-        Error::Other(
+        Error::other(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
-             option to create an empty stream automatically."
-                .into(),
+             option to create an empty stream automatically.",
         )
     })
 }
@@ -67,17 +66,17 @@ impl<'a> GroupPosition<'a> {
                 continue;
             }
             let value = options.next().filter(|_| option.eq_ignore_ascii_case(b"entriesread"));
-            let value = value.ok_or_else(|| wrong_arguments(args))?;
+            let value = value.ok_or_else(|| Error::subcommand_arguments(SPEC.name, args))?;
             position.entries_read = match parse_integer(value).ok_or(Error::NotAnInteger)? {
                 -1 => None,
                 number => Some(u64::try_from(number).map_err(|_| {
-                    Error::Other("ERR value for ENTRIESREAD must be positive or -1".into())
+                    Error::other("ERR value for ENTRIESREAD must be positive or -1")
                 })?),
             };
         }
         let len_max = if allows_mkstream { 8 } else { 7 };
         if args.len() > len_max {
-            return Err(wrong_arguments(args));
+            return Err(Error::subcommand_arguments(SPEC.name, args));
         }
         Ok(position)
     }
@@ -89,9 +88,4 @@ impl<'a> GroupPosition<'a> {
             id => parse(id, 0),
         }
     }
-}
-
-/// Returns the error for options that a subcommand does not have.
-fn wrong_arguments(args: Args<'_>) -> Error {
-    Error::SubcommandArguments { command: SPEC.name, subcommand: typed(args.at(1)) }
 }

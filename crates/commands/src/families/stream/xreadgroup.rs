@@ -49,7 +49,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = XreadArgs::parse(args, &SPEC)?;
     let Some((group, consumer)) = request.group else {
-        return Err(Error::Other("ERR Missing GROUP option for XREADGROUP".into()));
+        return Err(Error::other("ERR Missing GROUP option for XREADGROUP"));
     };
     let mut streams = Vec::new();
     let mut total = 0;

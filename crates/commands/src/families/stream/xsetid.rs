@@ -60,7 +60,8 @@ impl XsetidArgs {
             if option.eq_ignore_ascii_case(b"entriesadded") {
                 let number = parse_integer(value).ok_or(Error::NotAnInteger)?;
                 let number = u64::try_from(number);
-                entries_added = Some(number.map_err(|_| error("entries_added must be positive"))?);
+                entries_added =
+                    Some(number.map_err(|_| Error::other("ERR entries_added must be positive"))?);
             } else if option.eq_ignore_ascii_case(b"maxdeletedid") {
                 let id = ids::parse(value, 0)?;
                 if last_id < id {
@@ -84,16 +85,14 @@ impl XsetidArgs {
         }
         if self.entries_added.is_some_and(|added| added < stream.len()) {
             let problem = "smaller than the target stream length";
-            return Err(error(&format!("The entries_added specified in XSETID is {problem}")));
+            return Err(Error::Other(format!(
+                "ERR The entries_added specified in XSETID is {problem}"
+            )));
         }
         Ok(())
     }
 }
 
 fn too_small(than: &str) -> Error {
-    error(&format!("The ID specified in XSETID is smaller than {than}"))
-}
-
-fn error(problem: &str) -> Error {
-    Error::Other(format!("ERR {problem}"))
+    Error::Other(format!("ERR The ID specified in XSETID is smaller than {than}"))
 }

@@ -61,8 +61,8 @@ fn meets_condition(
     let Some(value) = cx.value(key) else { return Ok(false) };
     if value.as_string().is_none() {
         let text = "ERR Key should be of string type if conditions are specified";
-        return Err(Error::Other(text.into()));
+        return Err(Error::other(text));
     }
-    let invalid = || Error::Other("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE".into());
+    let invalid = || Error::other("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
     ValueCondition::from_option(option).ok_or_else(invalid)?.holds(cx, key, operand)
 }

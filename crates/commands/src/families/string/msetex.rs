@@ -41,11 +41,11 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if !matches!(parse_integer(args.at(1)).map(i32::try_from), Some(Ok(1..))) {
-        return Err(Error::Other("ERR invalid numkeys value".into()));
+        return Err(Error::other("ERR invalid numkeys value"));
     }
     let keys = SPEC.keys.positions(args);
     if keys.len() == 0 {
-        return Err(Error::Other("ERR wrong number of key-value pairs".into()));
+        return Err(Error::other("ERR wrong number of key-value pairs"));
     }
     let options = SetOptions::parse(&SPEC, args, 2 + 2 * keys.len(), cx.now())?;
     let wanted = match options.condition {

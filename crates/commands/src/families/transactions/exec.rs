@@ -71,7 +71,7 @@ pub fn exec_abort(reason: &Error) -> Error {
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let malformed = || Error::Other("ERR malformed transaction from another node".to_owned());
+    let malformed = || Error::other("ERR malformed transaction from another node");
     let table = cx.nested()?.dispatcher;
     let pairs = || (1..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
     cx.budget(Cost::Commands(args.len() / 2))?;

@@ -32,22 +32,21 @@ pub(crate) fn write_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<
 /// # Errors
 /// When the payload is damaged, or has other records.
 pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let error = |text: &str| Error::Other(format!("ERR {text}"));
     let is_summed =
         |end: &usize| CHECKSUM.checksum(&payload[..end + 2]).to_le_bytes() == payload[end + 2..];
     let end = payload.len().checked_sub(FOOTER_BYTES).filter(is_summed);
-    let end = end.ok_or_else(|| error("DUMP payload version or checksum are wrong"))?;
+    let end = end.ok_or_else(|| Error::other("ERR DUMP payload version or checksum are wrong"))?;
     let limit = SizeLimit::new(payload, DECOMPRESSED_BYTES_MAX);
     let mut reader = PayloadReader::new(&payload[..end]);
     let mut codes = Vec::new();
     while let Some(opcode) = reader.byte() {
         if opcode != opcodes::FUNCTION2 {
-            return Err(error("given type is not a function"));
+            return Err(Error::other("ERR given type is not a function"));
         }
         codes.push(
             reader
                 .string(&limit)
-                .ok_or_else(|| error("Failed loading library payload"))?
+                .ok_or_else(|| Error::other("ERR Failed loading library payload"))?
                 .into_owned(),
         );
     }

@@ -41,12 +41,12 @@ pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error
 }
 
 fn bad_format() -> Error {
-    Error::Other("ERR Bad data format".to_owned())
+    Error::other("ERR Bad data format")
 }
 
 /// Reads a payload as [`read`] does, but also returns an empty value.
 pub(super) fn decode(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error> {
-    let wrong = || Error::Other("ERR DUMP payload version or checksum are wrong".to_owned());
+    let wrong = || Error::other("ERR DUMP payload version or checksum are wrong");
     let end = payload.len().checked_sub(FOOTER_BYTES).ok_or_else(wrong)?;
     let (summed, sum) = payload.split_at(end + 2);
     if CHECKSUM.checksum(summed).to_le_bytes() != sum {

@@ -28,16 +28,13 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 4 {
-        return Err(Error::SubcommandArguments {
-            command: "client",
-            subcommand: typed(args.at(1)),
-        });
+        return Err(Error::subcommand_arguments("client", args));
     }
     let includes_reads = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"all") => true,
         Some(b"write") => false,
         Some(_) => {
-            return Err(Error::Other("ERR CLIENT PAUSE mode must be WRITE or ALL".to_owned()));
+            return Err(Error::other("ERR CLIENT PAUSE mode must be WRITE or ALL"));
         }
     };
     let millis = parse_integer(args.at(2)).ok_or(Error::TimeoutNotAnInteger)?;

@@ -26,8 +26,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 4 {
-        let subcommand = typed(args.at(1));
-        return Err(Error::SubcommandArguments { command: "client", subcommand });
+        return Err(Error::subcommand_arguments("client", args));
     }
     let by = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"timeout") => UnblockMode::AsTimeout,

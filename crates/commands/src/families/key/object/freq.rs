@@ -28,7 +28,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match (cx.exists(key), cx.frequency(key)) {
         (_, Some(frequency)) => reply.integer(i64::from(frequency)),
         (false, None) => reply.null(),
-        (true, None) => return Err(Error::Other(NOT_TRACKED.to_owned())),
+        (true, None) => return Err(Error::other(NOT_TRACKED)),
     }
     Ok(())
 }

@@ -98,7 +98,7 @@ impl FunctionChange {
             Self::Delete(name) => {
                 let mut after = before.clone();
                 if !after.remove(name) && !is_idempotent {
-                    return Err(Error::Other("ERR Library not found".to_owned()));
+                    return Err(Error::other("ERR Library not found"));
                 }
                 after
             }
@@ -136,8 +136,8 @@ pub fn load_libraries(payload: &[u8], cpu_micros: fn() -> u64) -> Result<Functio
     let deadline = cpu_micros() + RESTORE_MICROS_MAX;
     for code in read_libraries(payload)? {
         if cpu_micros() > deadline {
-            return Err(Error::Other(
-                "ERR FUNCTION RESTORE timeout; load the libraries one by one".to_owned(),
+            return Err(Error::other(
+                "ERR FUNCTION RESTORE timeout; load the libraries one by one",
             ));
         }
         loaded.insert(load_library(&code, cpu_micros)?)?;

@@ -27,7 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.iter().skip(2).any(|name| name == DEFAULT_USER.as_bytes()) {
-        return Err(Error::Other("ERR The 'default' user cannot be removed".to_owned()));
+        return Err(Error::other("ERR The 'default' user cannot be removed"));
     }
     let mut users = Users::clone(&cx.server.users());
     let deleted = args.iter().skip(2).filter(|name| users.remove(name)).count();

@@ -19,12 +19,12 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 3 {
-        return Err(Error::SubcommandArguments { command: "acl", subcommand: typed(args.at(1)) });
+        return Err(Error::subcommand_arguments("acl", args));
     }
     let bits = args.get(2).map_or(Some(256), parse_integer).ok_or(Error::NotAnInteger)?;
     if !(1..=4096).contains(&bits) {
         let text = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
-        return Err(Error::Other(text.to_owned()));
+        return Err(Error::other(text));
     }
     let digits = (bits as usize).div_ceil(4);
     let text: String =

@@ -24,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 3 {
-        return Err(Error::SubcommandArguments { command: "acl", subcommand: typed(args.at(1)) });
+        return Err(Error::subcommand_arguments("acl", args));
     }
     let entries = &mut cx.server.acl_log().lock().entries;
     if args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"reset")) {

@@ -64,7 +64,7 @@ impl InspectedCommand {
         let args: OwnedArgs = args.iter().skip(START).collect();
         let keys_len = spec.keys.positions(args.as_args()).len();
         if keys_len == 0 && !spec.flags.contains(Flags::NO_MANDATORY_KEYS) {
-            return Err(Error::Other("ERR Invalid arguments specified for command".into()));
+            return Err(Error::other("ERR Invalid arguments specified for command"));
         }
         Ok(Self { spec, args })
     }

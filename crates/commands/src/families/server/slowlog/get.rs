@@ -28,16 +28,13 @@ const COUNT: usize = 10;
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let count = match args.get(2) {
         _ if args.len() > 3 => {
-            let subcommand = typed(args.at(1));
-            return Err(Error::SubcommandArguments { command: "slowlog", subcommand });
+            return Err(Error::subcommand_arguments("slowlog", args));
         }
         None => COUNT,
         Some(b"-1") => usize::MAX,
         Some(word) => {
             let count = parse_integer(word).and_then(|count| usize::try_from(count).ok());
-            count.ok_or_else(|| {
-                Error::Other("ERR count should be greater than or equal to -1".to_owned())
-            })?
+            count.ok_or_else(|| Error::other("ERR count should be greater than or equal to -1"))?
         }
     };
     let entries = cx.server.slow_commands(count);

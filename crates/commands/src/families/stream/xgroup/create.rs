@@ -38,7 +38,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut stream = cx.edit::<Stream>(key)?;
     let last_id = position.id(stream.view().last_id(), ids::parse)?;
     if stream.view().group(group).is_some() {
-        return Err(Error::Other("BUSYGROUP Consumer Group name already exists".into()));
+        return Err(Error::other("BUSYGROUP Consumer Group name already exists"));
     }
     let entries_read = position.entries_read;
     stream.apply(StreamEdit::SetGroup { group, last_id, entries_read });

@@ -60,8 +60,7 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, Error> {
             if count < 0 { COUNT } else { count }
         }
         _ => {
-            let subcommand = typed(args.at(1));
-            return Err(Error::SubcommandArguments { command: super::SPEC.name, subcommand });
+            return Err(Error::subcommand_arguments(super::SPEC.name, args));
         }
     };
     Ok(Some(replies::count_or_all(count)))
