@@ -172,6 +172,27 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// Writes a string like [`bulk`](Self::bulk), or null for `None`.
+    #[inline]
+    pub fn bulk_or_null(&mut self, bytes: Option<impl AsRef<[u8]>>) {
+        match bytes {
+            Some(bytes) => self.bulk(bytes.as_ref()),
+            None => self.null(),
+        }
+    }
+
+    /// Writes the name of a field of a map, and its string value.
+    pub fn bulk_field(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        self.bulk(name.as_bytes());
+        self.bulk(value.as_ref());
+    }
+
+    /// Writes the name of a field of a map, and its integer value.
+    pub fn integer_field(&mut self, name: &str, value: i64) {
+        self.bulk(name.as_bytes());
+        self.integer(value);
+    }
+
     /// Returns whether strings of the reply may be missing because the output has become too long: the reply has to be
     /// replaced by an error.
     #[inline]

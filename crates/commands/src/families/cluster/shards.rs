@@ -39,22 +39,14 @@ fn write(member: &ClusterMember, has_tls: bool, reply: &mut Reply<'_>) {
     reply.bulk(b"nodes");
     reply.array(1);
     reply.map(7 + usize::from(has_tls));
-    let text = |name: &str, value: &str, reply: &mut Reply<'_>| {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
-    };
-    let number = |name: &str, value: i64, reply: &mut Reply<'_>| {
-        reply.bulk(name.as_bytes());
-        reply.integer(value);
-    };
-    text("id", &member.node_id, reply);
-    number("port", member.port.into(), reply);
+    reply.bulk_field("id", &member.node_id);
+    reply.integer_field("port", member.port.into());
     if has_tls {
-        number("tls-port", member.port.into(), reply);
+        reply.integer_field("tls-port", member.port.into());
     }
-    text("ip", &member.host, reply);
-    text("endpoint", &member.host, reply);
-    text("role", "master", reply);
-    number("replication-offset", 0, reply);
-    text("health", "online", reply);
+    reply.bulk_field("ip", &member.host);
+    reply.bulk_field("endpoint", &member.host);
+    reply.bulk_field("role", "master");
+    reply.integer_field("replication-offset", 0);
+    reply.bulk_field("health", "online");
 }

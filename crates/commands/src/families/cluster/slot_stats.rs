@@ -53,8 +53,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         reply.array(2);
         reply.integer(slot.get().into());
         reply.map(1);
-        reply.bulk(b"key-count");
-        reply.integer(keys);
+        reply.integer_field("key-count", keys);
     }
     Ok(())
 }

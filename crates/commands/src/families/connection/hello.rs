@@ -58,18 +58,12 @@ fn describe(cx: &SessionContext<'_>, reply: &mut Reply<'_>) {
         Version::Resp2 => b"*14\r\n",
         Version::Resp3 => b"%7\r\n",
     });
-    reply.bulk(b"server");
-    reply.bulk(b"redis");
-    reply.bulk(b"version");
-    reply.bulk(REDIS_VERSION.as_bytes());
-    reply.bulk(b"proto");
-    reply.integer(i64::from(cx.session.version.number()));
-    reply.bulk(b"id");
-    reply.integer(cx.session.id as i64);
-    reply.bulk(b"mode");
-    reply.bulk(cx.server.mode().name().as_bytes());
-    reply.bulk(b"role");
-    reply.bulk(b"master");
+    reply.bulk_field("server", "redis");
+    reply.bulk_field("version", REDIS_VERSION);
+    reply.integer_field("proto", i64::from(cx.session.version.number()));
+    reply.integer_field("id", cx.session.id as i64);
+    reply.bulk_field("mode", cx.server.mode().name());
+    reply.bulk_field("role", "master");
     reply.bulk(b"modules");
     reply.array(0);
 }

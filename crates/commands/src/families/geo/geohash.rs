@@ -34,10 +34,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let points = cx.view::<SortedSet>(args.at(1))?;
     reply.array(args.len() - 2);
     for at in 2..args.len() {
-        match points.and_then(|points| points.score(args.at(at))) {
-            Some(score) => reply.bulk(&geohash(GeoPoint::of_score(score))),
-            None => reply.null(),
-        }
+        let score = points.and_then(|points| points.score(args.at(at)));
+        reply.bulk_or_null(score.map(GeoPoint::of_score).map(geohash));
     }
     Ok(())
 }

@@ -30,10 +30,7 @@ pub(crate) const HGET: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
-        match value(cx, args)? {
-            Some(value) => reply.bulk(value),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(value(cx, args)?);
         Ok(())
     }),
     extras: &Extras::NONE,
@@ -79,10 +76,7 @@ fn values(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
     let hash = cx.view::<Hash>(args.at(1))?;
     reply.array(args.len() - 2);
     for field in args.iter().skip(2) {
-        match hash.and_then(|hash| hash.get(now, field)) {
-            Some(value) => reply.bulk(value),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(hash.and_then(|hash| hash.get(now, field)));
     }
     Ok(())
 }

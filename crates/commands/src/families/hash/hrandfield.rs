@@ -52,10 +52,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     let hash = cx.view::<Hash>(args.at(1))?;
     let Some(SampleOptions { count, with_values }) = options else {
-        match hash.and_then(|hash| hash.random(now, random.next())) {
-            Some(field) => reply.bulk(field.name),
-            None => reply.null(),
-        }
+        let field = hash.and_then(|hash| hash.random(now, random.next()));
+        reply.bulk_or_null(field.map(|field| field.name));
         return Ok(());
     };
     let length = hash.map_or(0, |hash| hash.live_len(now));

@@ -33,9 +33,6 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
     let bytes = cx.value_bytes(key);
     cx.budget(Cost::Bytes(bytes.saturating_mul(PASSES)))?;
-    match cx.value(key) {
-        Some(value) => reply.bulk(&rdb::write(value, now)),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(cx.value(key).map(|value| rdb::write(value, now)));
     Ok(())
 }

@@ -101,8 +101,5 @@ fn search(cx: &SlotContext<'_>, random: &mut Random, mut found: impl FnMut(&[u8]
 
 fn finish(gather: &PartialResult, _args: Args<'_>, reply: &mut Reply<'_>) {
     let earliest = gather.items().filter_map(|item| item.split_at_checked(TIME_BYTES)).min();
-    match earliest {
-        Some((_, key)) => reply.bulk(key),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(earliest.map(|(_, key)| key));
 }

@@ -100,10 +100,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, may_store: b
     }
     reply.array(members.len() * options.gets.len());
     for_each_value(cx, &options, members, |value| {
-        match value {
-            Some(value) => reply.bulk(value),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(value);
         reply.check_room(0)
     })
 }

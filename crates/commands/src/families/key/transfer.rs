@@ -130,10 +130,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         total_members += cx.value_len(key) - cx.string_len(key);
         cx.budget(Cost::Bytes(total_bytes * STRING_PASSES))?;
         cx.budget(Cost::Members(total_members))?;
-        match cx.cloned(key) {
-            Some((value, expiry)) => reply.bulk(&encode(&value, expiry, 0)),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(cx.cloned(key).map(|(value, expiry)| encode(&value, expiry, 0)));
         // The command that uses the value counts its own hits and misses.
         cx.discard_lookups();
     }

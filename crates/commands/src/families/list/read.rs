@@ -46,10 +46,7 @@ pub(crate) const LINDEX: Spec = Spec {
             return Ok(());
         };
         let index = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
-        match position(index, list.len()).and_then(|position| list.get(position)) {
-            Some(member) => reply.bulk(member),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(position(index, list.len()).and_then(|position| list.get(position)));
         Ok(())
     }),
     ..LLEN

@@ -117,16 +117,13 @@ fn list(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
     reply.array(listed.len());
     for library in listed {
         reply.map(3 + usize::from(has_code));
-        reply.bulk(b"library_name");
-        reply.bulk(library.name().as_bytes());
-        reply.bulk(b"engine");
-        reply.bulk(ENGINE);
+        reply.bulk_field("library_name", library.name());
+        reply.bulk_field("engine", ENGINE);
         reply.bulk(b"functions");
         reply.array(library.functions().len());
         library.functions().iter().for_each(|it| write_function(it, reply));
         if has_code {
-            reply.bulk(b"library_code");
-            reply.bulk(library.code());
+            reply.bulk_field("library_code", library.code());
         }
     }
     Ok(())
@@ -134,13 +131,9 @@ fn list(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
 
 fn write_function(function: &LibraryFunction, reply: &mut Reply<'_>) {
     reply.map(3);
-    reply.bulk(b"name");
-    reply.bulk(function.name.as_bytes());
+    reply.bulk_field("name", &function.name);
     reply.bulk(b"description");
-    match &function.description {
-        Some(description) => reply.bulk(description),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(function.description.as_ref());
     reply.bulk(b"flags");
     let flags = function.script.flags().names();
     reply.set(flags.len());
@@ -189,13 +182,11 @@ pub fn write_function_stats(
         Some(RunningFunction { request, duration_ms }) => {
             let request = request.as_args();
             reply.map(3);
-            reply.bulk(b"name");
-            reply.bulk(request.get(1).unwrap_or_default());
+            reply.bulk_field("name", request.get(1).unwrap_or_default());
             reply.bulk(b"command");
             reply.array(request.len());
             request.iter().for_each(|word| reply.bulk(word));
-            reply.bulk(b"duration_ms");
-            reply.integer(duration_ms);
+            reply.integer_field("duration_ms", duration_ms);
         }
         None => reply.null(),
     }
@@ -203,10 +194,8 @@ pub fn write_function_stats(
     reply.map(1);
     reply.bulk(ENGINE);
     reply.map(2);
-    reply.bulk(b"libraries_count");
-    reply.integer(libraries.iter().len() as i64);
-    reply.bulk(b"functions_count");
-    reply.integer(libraries.function_count() as i64);
+    reply.integer_field("libraries_count", libraries.iter().len() as i64);
+    reply.integer_field("functions_count", libraries.function_count() as i64);
 }
 
 pub(crate) const HELP: Spec = Spec {

@@ -87,10 +87,7 @@ fn random_members(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     let set = cx.view::<Set>(args.at(1))?;
     let Some(count) = count else {
-        match set.and_then(|set| set.random(random.next())) {
-            Some(member) => reply.bulk(member),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(set.and_then(|set| set.random(random.next())));
         return Ok(());
     };
     let Some(set) = set else {

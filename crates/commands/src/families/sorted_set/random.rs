@@ -52,10 +52,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     let set = cx.view::<SortedSet>(args.at(1))?;
     let Some(count) = count else {
-        match set.and_then(|set| set.get(random.below(set.len()))) {
-            Some((member, _)) => reply.bulk(member),
-            None => reply.null(),
-        }
+        let chosen = set.and_then(|set| set.get(random.below(set.len())));
+        reply.bulk_or_null(chosen.map(|(member, _)| member));
         return Ok(());
     };
     let Some(set) = set else {

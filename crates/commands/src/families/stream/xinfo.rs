@@ -33,12 +33,6 @@ fn view<'c>(cx: &'c mut Context<'_>, key: &[u8]) -> Result<StreamView<'c>, Error
     cx.view::<Stream>(key)?.ok_or(Error::NoSuchKey)
 }
 
-/// Writes a number under a name.
-fn number(name: &str, number: u64, reply: &mut Reply<'_>) {
-    reply.bulk(name.as_bytes());
-    reply.integer(number as i64);
-}
-
 /// Writes a number under a name, null when it is not known.
 fn number_or_null(name: &str, number: Option<u64>, reply: &mut Reply<'_>) {
     reply.bulk(name.as_bytes());

@@ -30,9 +30,6 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    match digest(cx, args.at(1))? {
-        Some(digest) => reply.bulk(digest.as_bytes()),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(digest(cx, args.at(1))?);
     Ok(())
 }

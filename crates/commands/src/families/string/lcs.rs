@@ -108,8 +108,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             reply.bulk(b"matches");
             reply.array(matches.len());
             matches.iter().for_each(|found| write_match(found, options.with_length, reply));
-            reply.bulk(b"len");
-            reply.integer(length);
+            reply.integer_field("len", length);
         }
     }
     Ok(())

@@ -37,8 +37,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
     reply.bulk(b"flags");
     reply.set(flags.len());
     flags.iter().for_each(|(name, _)| reply.bulk(name.as_bytes()));
-    reply.bulk(b"redirect");
-    reply.integer(shown_redirect(options));
+    reply.integer_field("redirect", shown_redirect(options));
     reply.bulk(b"prefixes");
     reply.array(options.map_or(0, |it| it.prefixes.len()));
     options.iter().flat_map(|it| &it.prefixes).for_each(|prefix| reply.bulk(prefix));

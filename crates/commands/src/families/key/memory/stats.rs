@@ -40,8 +40,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
             StatValue::Tables => {
                 reply.map(2);
                 for part in ["overhead.hashtable.main", "overhead.hashtable.expires"] {
-                    reply.bulk(part.as_bytes());
-                    reply.integer(0);
+                    reply.integer_field(part, 0);
                 }
             }
         }

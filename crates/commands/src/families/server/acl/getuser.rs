@@ -45,12 +45,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 }
 
 fn write_fields(selector: &Selector, reply: &mut Reply<'_>) {
-    for (name, rules) in [
-        ("commands", selector.command_rules()),
-        ("keys", selector.key_rules()),
-        ("channels", selector.channel_rules()),
-    ] {
-        reply.bulk(name.as_bytes());
-        reply.bulk(rules.join(" ").as_bytes());
-    }
+    reply.bulk_field("commands", selector.command_rules().join(" "));
+    reply.bulk_field("keys", selector.key_rules().join(" "));
+    reply.bulk_field("channels", selector.channel_rules().join(" "));
 }

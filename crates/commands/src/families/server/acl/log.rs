@@ -50,29 +50,17 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         let mut client = String::new();
         write_line(&mut client, &entry.client);
         reply.map(10);
-        reply.bulk(b"count");
-        reply.integer(entry.count as i64);
-        for (name, text) in [
-            ("reason", reason.as_bytes()),
-            ("context", context.as_bytes()),
-            ("object", &entry.denial.object),
-            ("username", &entry.user),
-        ] {
-            reply.bulk(name.as_bytes());
-            reply.bulk(text);
-        }
+        reply.integer_field("count", entry.count as i64);
+        reply.bulk_field("reason", reason);
+        reply.bulk_field("context", context);
+        reply.bulk_field("object", &entry.denial.object);
+        reply.bulk_field("username", &entry.user);
         reply.bulk(b"age-seconds");
         reply.double((cx.now_micros / 1000).saturating_sub(entry.updated_ms) as f64 / 1000.0);
-        reply.bulk(b"client-info");
-        reply.bulk(client.trim_end().as_bytes());
-        for (name, number) in [
-            ("entry-id", entry.id),
-            ("timestamp-created", entry.created_ms),
-            ("timestamp-last-updated", entry.updated_ms),
-        ] {
-            reply.bulk(name.as_bytes());
-            reply.integer(number as i64);
-        }
+        reply.bulk_field("client-info", client.trim_end());
+        reply.integer_field("entry-id", entry.id as i64);
+        reply.integer_field("timestamp-created", entry.created_ms as i64);
+        reply.integer_field("timestamp-last-updated", entry.updated_ms as i64);
     }
     Ok(())
 }

@@ -37,12 +37,9 @@ fn write(table: &dyn Dispatcher, spec: &'static Spec, reply: &mut Reply<'_>) {
 
     reply.bulk(spec.name.as_bytes());
     reply.map(if subcommands_len == 0 { 3 } else { 4 });
-    for (name, value) in
-        [("summary", spec.summary), ("since", spec.since), ("group", spec.group.name())]
-    {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
-    }
+    reply.bulk_field("summary", spec.summary);
+    reply.bulk_field("since", spec.since);
+    reply.bulk_field("group", spec.group.name());
     if subcommands_len > 0 {
         reply.bulk(b"subcommands");
         reply.map(subcommands_len);

@@ -95,13 +95,12 @@ fn write_key_spec(search: &KeySpec, reply: &mut Reply<'_>) {
     match search.begin {
         BeginSearch::Index(position) => {
             write_kind("index", 1, reply);
-            write_number("index", position.into(), reply);
+            reply.integer_field("index", position.into());
         }
         BeginSearch::Keyword(word, from) => {
             write_kind("keyword", 2, reply);
-            reply.bulk(b"keyword");
-            reply.bulk(word.as_bytes());
-            write_number("startfrom", from.into(), reply);
+            reply.bulk_field("keyword", word);
+            reply.integer_field("startfrom", from.into());
         }
         BeginSearch::Unknown => write_kind("unknown", 0, reply),
     }
@@ -110,15 +109,15 @@ fn write_key_spec(search: &KeySpec, reply: &mut Reply<'_>) {
     match search.find {
         FindKeys::Range { last, step, limit } => {
             write_kind("range", 3, reply);
-            write_number("lastkey", last.into(), reply);
-            write_number("keystep", step.into(), reply);
-            write_number("limit", limit.into(), reply);
+            reply.integer_field("lastkey", last.into());
+            reply.integer_field("keystep", step.into());
+            reply.integer_field("limit", limit.into());
         }
         FindKeys::Counted { step } => {
             write_kind("keynum", 3, reply);
-            write_number("keynumidx", 0, reply);
-            write_number("firstkey", 1, reply);
-            write_number("keystep", step.into(), reply);
+            reply.integer_field("keynumidx", 0);
+            reply.integer_field("firstkey", 1);
+            reply.integer_field("keystep", step.into());
         }
         FindKeys::Unknown => write_kind("unknown", 0, reply),
     }
@@ -127,13 +126,7 @@ fn write_key_spec(search: &KeySpec, reply: &mut Reply<'_>) {
 /// Writes the type of a search, and begins a map with `facts` entries.
 fn write_kind(kind: &str, facts: usize, reply: &mut Reply<'_>) {
     reply.map(2);
-    reply.bulk(b"type");
-    reply.bulk(kind.as_bytes());
+    reply.bulk_field("type", kind);
     reply.bulk(b"spec");
     reply.map(facts);
-}
-
-fn write_number(name: &str, number: i64, reply: &mut Reply<'_>) {
-    reply.bulk(name.as_bytes());
-    reply.integer(number);
 }

@@ -42,8 +42,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         settings(&own).filter_map(|(name, value)| Some((spelling(name)?, value))).collect();
     reply.map(found.len());
     for (name, value) in found {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
+        reply.bulk_field(&name, value);
     }
     Ok(())
 }

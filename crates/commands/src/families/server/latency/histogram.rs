@@ -36,8 +36,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     for histogram in histograms {
         reply.bulk(histogram.command.as_bytes());
         reply.map(2);
-        reply.bulk(b"calls");
-        reply.integer(histogram.calls.cast_signed());
+        reply.integer_field("calls", histogram.calls.cast_signed());
         reply.bulk(b"histogram_usec");
         reply.map(histogram.counts.len());
         for (micros, count) in histogram.counts {

@@ -19,7 +19,7 @@
 
 use annulet_store::value::{Stream, StreamGroup};
 
-use super::{number, view};
+use super::view;
 use crate::api::prelude::*;
 use crate::families::stream::replies;
 
@@ -47,12 +47,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.array(group.consumers_len());
     for consumer in group.consumers() {
         reply.map(4);
-        reply.bulk(b"name");
-        reply.bulk(consumer.name());
-        number("pending", consumer.pending_len(), reply);
-        number("idle", since(consumer.seen()), reply);
-        reply.bulk(b"inactive");
-        reply.integer(consumer.active().map_or(-1, |active| since(active) as i64));
+        reply.bulk_field("name", consumer.name());
+        reply.integer_field("pending", consumer.pending_len() as i64);
+        reply.integer_field("idle", since(consumer.seen()) as i64);
+        let inactive = consumer.active().map_or(-1, |active| since(active) as i64);
+        reply.integer_field("inactive", inactive);
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use annulet_store::value::{StreamConsumer, StreamDelivery, StreamGroup, StreamId, StreamView};
 
-use super::{number, number_or_null};
+use super::number_or_null;
 use crate::api::prelude::*;
 use crate::families::stream::{lag, replies};
 
@@ -23,13 +23,12 @@ pub(super) fn write(stream: StreamView<'_>, count: usize, reply: &mut Reply<'_>)
     reply.array(stream.groups_len());
     for group in stream.groups() {
         reply.map(7);
-        reply.bulk(b"name");
-        reply.bulk(group.name());
+        reply.bulk_field("name", group.name());
         reply.bulk(b"last-delivered-id");
         replies::id(group.last_id(), reply);
         number_or_null("entries-read", group.entries_read(), reply);
         number_or_null("lag", lag::lag(stream, group), reply);
-        number("pel-count", group.pending_len(), reply);
+        reply.integer_field("pel-count", group.pending_len() as i64);
         reply.bulk(b"pending");
         let deliveries = group.deliveries(StreamId::MIN, StreamId::MAX).take(count);
         let deliveries: Vec<_> = deliveries.collect();
@@ -50,12 +49,10 @@ fn write_consumer(
     reply: &mut Reply<'_>,
 ) {
     reply.map(5);
-    reply.bulk(b"name");
-    reply.bulk(consumer.name());
-    number("seen-time", consumer.seen().0, reply);
-    reply.bulk(b"active-time");
-    reply.integer(consumer.active().map_or(-1, |active| active.0 as i64));
-    number("pel-count", consumer.pending_len(), reply);
+    reply.bulk_field("name", consumer.name());
+    reply.integer_field("seen-time", consumer.seen().0 as i64);
+    reply.integer_field("active-time", consumer.active().map_or(-1, |active| active.0 as i64));
+    reply.integer_field("pel-count", consumer.pending_len() as i64);
     reply.bulk(b"pending");
     let deliveries = group.deliveries_to(consumer, StreamId::MIN, StreamId::MAX).take(count);
     let deliveries: Vec<_> = deliveries.collect();

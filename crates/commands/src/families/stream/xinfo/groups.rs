@@ -11,7 +11,7 @@
 
 use annulet_store::value::Stream;
 
-use super::{number, number_or_null, view};
+use super::{number_or_null, view};
 use crate::api::prelude::*;
 use crate::families::stream::{lag, replies};
 
@@ -33,10 +33,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.array(stream.groups_len());
     for group in stream.groups() {
         reply.map(6);
-        reply.bulk(b"name");
-        reply.bulk(group.name());
-        number("consumers", group.consumers_len() as u64, reply);
-        number("pending", group.pending_len(), reply);
+        reply.bulk_field("name", group.name());
+        reply.integer_field("consumers", group.consumers_len() as i64);
+        reply.integer_field("pending", group.pending_len() as i64);
         reply.bulk(b"last-delivered-id");
         replies::id(group.last_id(), reply);
         number_or_null("entries-read", group.entries_read(), reply);

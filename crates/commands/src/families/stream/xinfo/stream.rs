@@ -8,7 +8,7 @@
 
 use annulet_store::value::{Stream, StreamEntry, StreamId, StreamView};
 
-use super::{full, number, view};
+use super::{full, view};
 use crate::api::prelude::*;
 use crate::families::stream::replies;
 
@@ -41,7 +41,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         None => {
             reply.map(10);
             write_counters(stream, reply);
-            number("groups", stream.groups_len() as u64, reply);
+            reply.integer_field("groups", stream.groups_len() as i64);
             write_entry("first-entry", stream.first_entry(), reply);
             write_entry("last-entry", stream.last_entry(), reply);
         }
@@ -72,12 +72,12 @@ fn write_counters(stream: StreamView<'_>, reply: &mut Reply<'_>) {
         replies::id(id, reply);
     };
     let first = stream.first_entry().map_or(StreamId::MIN, |entry| entry.id);
-    number("length", stream.len(), reply);
-    number("radix-tree-keys", stream.pages_len(), reply);
-    number("radix-tree-nodes", stream.pages_len() + 1, reply);
+    reply.integer_field("length", stream.len() as i64);
+    reply.integer_field("radix-tree-keys", stream.pages_len() as i64);
+    reply.integer_field("radix-tree-nodes", (stream.pages_len() + 1) as i64);
     id("last-generated-id", stream.last_id(), reply);
     id("max-deleted-entry-id", stream.max_deleted_id(), reply);
-    number("entries-added", stream.entries_added(), reply);
+    reply.integer_field("entries-added", stream.entries_added() as i64);
     id("recorded-first-entry-id", first, reply);
 }
 
