@@ -41,15 +41,7 @@ pub struct Reply<'a> {
 impl<'a> Reply<'a> {
     /// Creates a reply that is appended to `out`.
     pub fn new(out: &'a mut BytesMut, version: Version) -> Self {
-        let end = out.len() + REPLY_BYTES_MAX;
-        Self {
-            out,
-            attached: None,
-            version,
-            end,
-            slack_end: end + SLACK_BYTES,
-            has_overflowed: false,
-        }
+        Self::with_output(out, None, version)
     }
 
     /// Creates a reply whose large shared values may be attached to the output instead of being copied.
@@ -58,15 +50,17 @@ impl<'a> Reply<'a> {
         attached: &'a mut Attachments,
         version: Version,
     ) -> Self {
-        let end = out.len() + attached.bytes() + REPLY_BYTES_MAX;
-        Self {
-            out,
-            attached: Some(attached),
-            version,
-            end,
-            slack_end: end + SLACK_BYTES,
-            has_overflowed: false,
-        }
+        Self::with_output(out, Some(attached), version)
+    }
+
+    #[inline]
+    fn with_output(
+        out: &'a mut BytesMut,
+        attached: Option<&'a mut Attachments>,
+        version: Version,
+    ) -> Self {
+        let end = out.len() + attached.as_ref().map_or(0, |it| it.bytes()) + REPLY_BYTES_MAX;
+        Self { out, attached, version, end, slack_end: end + SLACK_BYTES, has_overflowed: false }
     }
 
     /// Lowers the limit of the reply to `bytes` more than what has been written.

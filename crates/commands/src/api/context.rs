@@ -77,29 +77,21 @@ impl<'a> Context<'a> {
     pub fn new(now: UnixMillis, db: Db, locked: impl IntoIterator<Item = Entries<'a>>) -> Self {
         let locked: SmallVec<_, _> = locked.into_iter().collect();
         debug_assert!(locked.is_sorted_by_key(Entries::slot));
-        Self {
-            now,
-            db,
-            locked,
-            hits: 0,
-            misses: 0,
-            is_cost_limited: false,
-            declared_bytes_max: u32::MAX,
-            limits: &DEFAULT_LIMITS,
-            nested: ColdBox::default(),
-            events: ColdBox::default(),
-            load_state: ColdBox::default(),
-            omitted_members: None,
-        }
+        Self::with_slots(now, db, locked)
     }
 
     /// Creates the context of a command whose keys are all in one slot.
     #[inline]
     pub fn single(now: UnixMillis, db: Db, locked: Entries<'a>) -> Self {
+        Self::with_slots(now, db, SmallVec::from([locked]))
+    }
+
+    #[inline(always)]
+    fn with_slots(now: UnixMillis, db: Db, locked: SmallVec<Entries<'a>, 1>) -> Self {
         Self {
             now,
             db,
-            locked: SmallVec::from([locked]),
+            locked,
             hits: 0,
             misses: 0,
             is_cost_limited: false,
@@ -206,25 +198,20 @@ impl<'a> Context<'a> {
 
     /// Registers a watcher of the key.
     pub(crate) fn watch(&mut self, key: &[u8], watcher: WatchToken) {
-        let now = self.now;
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].watch(now, db, key, watcher);
+        self.locked[slot].watch(self.now, self.db, key, watcher);
     }
 
     /// Returns whether the key is unchanged since [`watch`](Self::watch) registered the watcher.
     pub(crate) fn is_unchanged(&mut self, key: &[u8], watcher: WatchToken) -> bool {
-        let now = self.now;
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].is_unchanged(now, db, key, watcher)
+        self.locked[slot].is_unchanged(self.now, self.db, key, watcher)
     }
 
     /// Removes a watcher of the key.
     pub(crate) fn unwatch(&mut self, key: &[u8], watcher: WatchToken) {
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].unwatch(db, key, watcher);
+        self.locked[slot].unwatch(self.db, key, watcher);
     }
 
     /// Returns how many lookups found their key, for the statistics of reading commands.
@@ -441,10 +428,8 @@ impl<'a> Context<'a> {
         &'e mut self,
         key: &'e [u8],
     ) -> Result<CollectionEditor<'e, 'a, T>, Error> {
-        let now = self.now;
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].edit(now, db, key).map_err(|WrongType| Error::WrongType)
+        self.locked[slot].edit(self.now, self.db, key).map_err(|WrongType| Error::WrongType)
     }
 
     /// Sets the key to a value with members, whatever it held before. Without members, or with a deadline that has passed, the
@@ -454,10 +439,8 @@ impl<'a> Context<'a> {
             self.remove(key);
             return;
         }
-        let now = self.now;
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].put_collection(now, db, key, value.into(), expiry.deadline());
+        self.locked[slot].put_collection(self.now, self.db, key, value.into(), expiry.deadline());
     }
 
     /// Sets the key to a shared string, without copying it. A deadline that has passed removes the key instead.
@@ -466,21 +449,18 @@ impl<'a> Context<'a> {
             self.remove(key);
             return;
         }
-        let now = self.now;
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].put_shared(now, db, key, value, expiry.deadline());
+        self.locked[slot].put_shared(self.now, self.db, key, value, expiry.deadline());
     }
 
     /// Sets the key to a string, whatever it held before. A deadline that has passed removes it instead.
     pub fn put(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
-        let db = self.db;
         let index = self.index(key);
         match expiry {
             Expiry::At(deadline) if deadline <= self.now => {
-                self.locked[index].remove(self.now, db, key);
+                self.locked[index].remove(self.now, self.db, key);
             }
-            _ => self.locked[index].put(self.now, db, key, value, expiry.deadline()),
+            _ => self.locked[index].put(self.now, self.db, key, value, expiry.deadline()),
         }
     }
 
@@ -496,44 +476,34 @@ impl<'a> Context<'a> {
     /// Appends to a string, which is created when there is none. Returns the new length in bytes.
     /// The caller has made sure that the key holds a string or nothing.
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> usize {
-        let now = self.now;
-        let db = self.db;
         let index = self.index(key);
-        self.locked[index].append(now, db, key, suffix)
+        self.locked[index].append(self.now, self.db, key, suffix)
     }
 
     /// Overwrites a part of a string, from `offset` on. Returns false when the string is too short, or there is none. The
     /// caller has made sure that the key holds a string or nothing.
     pub fn write_at(&mut self, key: &[u8], offset: usize, part: &[u8]) -> bool {
-        let now = self.now;
-        let db = self.db;
         let index = self.index(key);
-        self.locked[index].write_at(now, db, key, offset, part)
+        self.locked[index].write_at(self.now, self.db, key, offset, part)
     }
 
     /// Removes the key. Returns false when there was none.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let now = self.now;
-        let db = self.db;
         let index = self.index(key);
-        self.locked[index].remove(now, db, key)
+        self.locked[index].remove(self.now, self.db, key)
     }
 
     /// Sets the key's deadline, which must be in the future. Returns false when there is no such key.
     pub fn set_expiry(&mut self, key: &[u8], deadline: UnixMillis) -> bool {
         debug_assert!(deadline > self.now, "a deadline in the past is a removal");
-        let now = self.now;
-        let db = self.db;
         let index = self.index(key);
-        self.locked[index].set_expiry(now, db, key, deadline)
+        self.locked[index].set_expiry(self.now, self.db, key, deadline)
     }
 
     /// Removes the key's deadline. Returns false when there is no such key, or no deadline.
     pub fn clear_expiry(&mut self, key: &[u8]) -> bool {
-        let now = self.now;
-        let db = self.db;
         let index = self.index(key);
-        self.locked[index].clear_expiry(now, db, key)
+        self.locked[index].clear_expiry(self.now, self.db, key)
     }
 
     /// Returns the live entry of a key and marks it as used; counts the hit or miss.

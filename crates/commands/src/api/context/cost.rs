@@ -183,10 +183,8 @@ impl Context<'_> {
 
     /// Returns the entry of a key without counting a hit or a miss, and without marking it as used.
     fn inspect(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
-        let now = self.now;
-        let db = self.db;
         let slot = self.index(key);
-        self.locked[slot].peek(now, db, key)
+        self.locked[slot].peek(self.now, self.db, key)
     }
 }
 
