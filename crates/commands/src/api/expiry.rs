@@ -83,3 +83,37 @@ impl ExpiryFormat {
         }
     }
 }
+
+/// Conditions of EXPIRE and HEXPIRE for replacing the old deadline. All that are given have to hold.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ExpireCondition {
+    pub(crate) nx: bool,
+    pub(crate) xx: bool,
+    pub(crate) gt: bool,
+    pub(crate) lt: bool,
+}
+
+impl ExpireCondition {
+    /// Adds the condition that `option` names. Returns false if it names none.
+    pub(crate) fn add(&mut self, option: &[u8]) -> bool {
+        match option.to_ascii_lowercase().as_slice() {
+            b"nx" => self.nx = true,
+            b"xx" => self.xx = true,
+            b"gt" => self.gt = true,
+            b"lt" => self.lt = true,
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns whether `deadline`, in Unix milliseconds, may replace `old`. No deadline counts as the latest one.
+    pub(crate) fn holds(self, old: Expiry, deadline: i64) -> bool {
+        match old {
+            Expiry::Never => !self.xx && !self.gt,
+            Expiry::At(old) => {
+                let old = i64::try_from(old.0).unwrap_or(i64::MAX);
+                !self.nx && (!self.gt || deadline > old) && (!self.lt || deadline < old)
+            }
+        }
+    }
+}

@@ -22,7 +22,7 @@
 use annulet_store::value::{Hash, HashEdit};
 
 use super::fields::{self, NO_FIELD};
-use crate::api::expiry::ExpiryFormat;
+use crate::api::expiry::{ExpireCondition, ExpiryFormat};
 use crate::api::prelude::*;
 use crate::api::replay::move_fields_last;
 
@@ -82,15 +82,15 @@ fn expire(
     // A key of another type is refused before anything else is.
     let mut hash = cx.edit::<Hash>(args.at(1))?;
     let deadline = fields::deadline(kind, args.at(2), now, command)?;
-    let condition = ExpireCondition::from_option(args.at(3));
-    let fields_at = if condition == ExpireCondition::None { 3 } else { 4 };
+    let mut condition = ExpireCondition::default();
+    let fields_at = if condition.add(args.at(3)) { 4 } else { 3 };
     let fields =
         fields::fields(args, fields_at, "ERR Parameter `numFields` should be greater than 0")?;
     reply.array(fields.len());
     for field in fields {
         let outcome = match hash.view().field(now, field) {
             None => NO_FIELD,
-            Some(old) if !condition.holds(old.deadline, deadline) => 0,
+            Some(old) if !condition.holds(old.deadline.into(), deadline.0 as i64) => 0,
             Some(_) if deadline <= now => {
                 hash.apply(HashEdit::Remove { field });
                 2
@@ -103,37 +103,4 @@ fn expire(
         reply.integer(outcome);
     }
     Ok(())
-}
-
-/// When a new deadline replaces the old one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ExpireCondition {
-    None,
-    Nx,
-    Xx,
-    Gt,
-    Lt,
-}
-
-impl ExpireCondition {
-    fn from_option(option: &[u8]) -> Self {
-        match option.to_ascii_lowercase().as_slice() {
-            b"nx" => Self::Nx,
-            b"xx" => Self::Xx,
-            b"gt" => Self::Gt,
-            b"lt" => Self::Lt,
-            _ => Self::None,
-        }
-    }
-
-    /// Returns whether the condition holds. A field without a deadline counts as having the latest one.
-    fn holds(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
-        match self {
-            Self::None => true,
-            Self::Nx => old.is_none(),
-            Self::Xx => old.is_some(),
-            Self::Gt => old.is_some_and(|old| new > old),
-            Self::Lt => old.is_none_or(|old| new < old),
-        }
-    }
 }

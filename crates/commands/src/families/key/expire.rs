@@ -21,7 +21,7 @@
 //! > EXPIRE one 100 NX GT
 //! (error) ERR NX and XX, GT or LT options at the same time are not compatible
 
-use crate::api::expiry::ExpiryFormat;
+use crate::api::expiry::{ExpireCondition, ExpiryFormat};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -63,7 +63,7 @@ pub(super) fn expire(
     command: &'static str,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let condition = ExpireCondition::parse(args)?;
+    let condition = parse_condition(args)?;
     let number = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
     let deadline = kind.millis(number, cx.now()).ok_or(Error::InvalidExpireTime { command })?;
     let key = args.at(1);
@@ -80,45 +80,18 @@ pub(super) fn expire(
     Ok(())
 }
 
-/// Conditions for replacing the old deadline. All that are given have to hold.
-#[derive(Clone, Copy, Default)]
-struct ExpireCondition {
-    nx: bool,
-    xx: bool,
-    gt: bool,
-    lt: bool,
-}
-
-impl ExpireCondition {
-    fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let mut condition = Self::default();
-        for option in args.iter().skip(3) {
-            let flag = match option.to_ascii_lowercase().as_slice() {
-                b"nx" => &mut condition.nx,
-                b"xx" => &mut condition.xx,
-                b"gt" => &mut condition.gt,
-                b"lt" => &mut condition.lt,
-                _ => {
-                    return Err(Error::UnsupportedOption { option: typed(option) });
-                }
-            };
-            *flag = true;
-        }
-        let Self { nx, xx, gt, lt } = condition;
-        match () {
-            () if nx && (xx || gt || lt) => Err(Error::NxWithXxGtLt),
-            () if gt && lt => Err(Error::GtWithLt),
-            () => Ok(condition),
+/// Reads the conditions after the time.
+fn parse_condition(args: Args<'_>) -> Result<ExpireCondition, Error> {
+    let mut condition = ExpireCondition::default();
+    for option in args.iter().skip(3) {
+        if !condition.add(option) {
+            return Err(Error::UnsupportedOption { option: typed(option) });
         }
     }
-
-    fn holds(self, old: Expiry, deadline: i64) -> bool {
-        match old {
-            Expiry::Never => !self.xx && !self.gt,
-            Expiry::At(old) => {
-                let old = i64::try_from(old.0).unwrap_or(i64::MAX);
-                !self.nx && (!self.gt || deadline > old) && (!self.lt || deadline < old)
-            }
-        }
+    let ExpireCondition { nx, xx, gt, lt } = condition;
+    match () {
+        () if nx && (xx || gt || lt) => Err(Error::NxWithXxGtLt),
+        () if gt && lt => Err(Error::GtWithLt),
+        () => Ok(condition),
     }
 }

@@ -9,6 +9,7 @@
 //! > EXPIRETIME nobody
 //! (integer) -2
 
+use super::ttl::{TTL_FLAGS, reply_deadline};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -18,20 +19,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::READ
-        .and(Flags::FAST)
-        .and(Flags::KEYSPACE)
-        .and(Flags::ACCESS)
-        .and(Flags::IGNORES_VALUES),
+    flags: TTL_FLAGS,
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(match cx.expiry(args.at(1)) {
-        None => -2,
-        Some(Expiry::Never) => -1,
-        Some(Expiry::At(deadline)) => (deadline.0.saturating_add(500) / 1000) as i64,
-    });
-    Ok(())
+    reply_deadline(cx, args, reply, |deadline| (deadline.0.saturating_add(500) / 1000) as i64)
 }

@@ -11,7 +11,7 @@
 //! > PTTL one
 //! (integer) -1
 
-use super::ttl::TimeToLive;
+use super::ttl::{TTL_FLAGS, millis_left, reply_deadline};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -21,20 +21,12 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::READ
-        .and(Flags::FAST)
-        .and(Flags::KEYSPACE)
-        .and(Flags::ACCESS)
-        .and(Flags::IGNORES_VALUES),
+    flags: TTL_FLAGS,
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(match TimeToLive::of(cx, args.at(1)) {
-        TimeToLive::Missing => -2,
-        TimeToLive::Forever => -1,
-        TimeToLive::Millis(millis) => millis,
-    });
-    Ok(())
+    let now = cx.now();
+    reply_deadline(cx, args, reply, |deadline| millis_left(deadline, now))
 }

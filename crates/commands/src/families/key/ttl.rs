@@ -11,6 +11,10 @@
 
 use crate::api::prelude::*;
 
+/// The flags of TTL, PTTL, EXPIRETIME and PEXPIRETIME.
+pub(super) const TTL_FLAGS: Flags =
+    Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::ACCESS).and(Flags::IGNORES_VALUES);
+
 pub(crate) const SPEC: Spec = Spec {
     name: "ttl",
     summary: "Returns how long a key will live, in seconds.",
@@ -18,39 +22,34 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::READ
-        .and(Flags::FAST)
-        .and(Flags::KEYSPACE)
-        .and(Flags::ACCESS)
-        .and(Flags::IGNORES_VALUES),
+    flags: TTL_FLAGS,
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(match TimeToLive::of(cx, args.at(1)) {
-        TimeToLive::Missing => -2,
-        TimeToLive::Forever => -1,
-        TimeToLive::Millis(millis) => millis.saturating_add(500) / 1000,
+    let now = cx.now();
+    reply_deadline(cx, args, reply, |deadline| {
+        millis_left(deadline, now).saturating_add(500) / 1000
+    })
+}
+
+/// Writes the key's deadline as `shown` converts it, -1 if the key has none, or -2 if there is no such key.
+pub(super) fn reply_deadline(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    shown: impl FnOnce(UnixMillis) -> i64,
+) -> Outcome {
+    reply.integer(match cx.expiry(args.at(1)) {
+        None => -2,
+        Some(Expiry::Never) => -1,
+        Some(Expiry::At(deadline)) => shown(deadline),
     });
     Ok(())
 }
 
-/// The remaining time of a key.
-pub(super) enum TimeToLive {
-    Missing,
-    Forever,
-    Millis(i64),
-}
-
-impl TimeToLive {
-    pub(super) fn of(cx: &mut Context<'_>, key: &[u8]) -> Self {
-        match cx.expiry(key) {
-            None => Self::Missing,
-            Some(Expiry::Never) => Self::Forever,
-            Some(Expiry::At(deadline)) => {
-                Self::Millis(deadline.0.saturating_sub(cx.now().0) as i64)
-            }
-        }
-    }
+/// Returns the milliseconds from `now` until `deadline`.
+pub(super) fn millis_left(deadline: UnixMillis, now: UnixMillis) -> i64 {
+    deadline.0.saturating_sub(now.0) as i64
 }
