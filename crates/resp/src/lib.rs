@@ -31,7 +31,7 @@ pub use error::{Error, typed};
 pub use foreign_protocol::{ForeignProtocol, is_http};
 pub use large_arg::LargeArg;
 pub use limits::Limits;
-pub use number::parse_integer;
+pub use number::{parse_integer, parse_usize};
 pub use protocol_error::ProtocolError;
 pub use reply::{REPLY_BYTES_MAX, Reply, reply_too_large};
 pub use request::{Batch, Progress, RequestFormat, RequestParser, split_line};

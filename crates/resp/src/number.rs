@@ -24,6 +24,12 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     if negative { Some(value) } else { value.checked_neg() }
 }
 
+/// Reads an integer like [`parse_integer`]. `None` also if it is negative.
+#[inline]
+pub fn parse_usize(bytes: &[u8]) -> Option<usize> {
+    usize::try_from(parse_integer(bytes)?).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use annulet_resp::{Args, Error, parse_integer};
+use annulet_resp::{Args, Error, parse_usize};
 
 use crate::util::long_double::LongDouble;
 
@@ -30,8 +30,7 @@ impl<S> PopArgs<S> {
         parse_side: impl Fn(&[u8]) -> Result<S, Error>,
     ) -> Result<Self, Error> {
         let positive = |word: &[u8], name: &str| {
-            let number = parse_integer(word).and_then(|number| usize::try_from(number).ok());
-            number
+            parse_usize(word)
                 .filter(|number| *number > 0)
                 .ok_or_else(|| Error::Other(format!("ERR {name} should be greater than 0")))
         };
@@ -65,6 +64,15 @@ pub(crate) fn timeout(word: &[u8]) -> Result<Option<u64>, Error> {
         _ if millis > MILLIS_MAX => Err(Error::other("ERR timeout is out of range")),
         _ => Ok(Some(millis as u64)),
     }
+}
+
+/// Reads the count that may follow the key of SPOP, ZPOPMIN and ZPOPMAX.
+#[inline]
+pub(crate) fn optional_count(args: Args<'_>) -> Result<Option<usize>, Error> {
+    if args.len() > 3 {
+        return Err(Error::Syntax);
+    }
+    args.get(2).map(|count| parse_usize(count).ok_or(Error::NotPositive)).transpose()
 }
 
 #[cfg(test)]

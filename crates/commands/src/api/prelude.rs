@@ -1,7 +1,7 @@
 //! What a command file needs, in one line.
 
 pub(crate) use annulet_catalogue::{Flags, Keys, MergePolicy};
-pub(crate) use annulet_resp::{Args, Error, Reply, parse_integer, typed};
+pub(crate) use annulet_resp::{Args, Error, Reply, parse_integer, parse_usize, typed};
 pub(crate) use annulet_store::UnixMillis;
 
 pub(crate) use crate::api::blocking::WakeCondition;

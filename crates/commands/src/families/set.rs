@@ -8,7 +8,7 @@ mod smove;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulet_resp::Error;
+use annulet_resp::{Args, Error, parse_usize};
 
 use crate::api::spec::Spec;
 
@@ -33,11 +33,16 @@ pub(crate) const ROWS: &[&Spec] = &[
     &smove::SPEC,
 ];
 
-/// Returns the error for the count -2^63, whose absolute value does not fit in 64 bits.
-pub(crate) fn out_of_range() -> Error {
-    let least = -i64::MAX;
-    let most = i64::MAX;
-    Error::Other(format!("ERR value is out of range, value must between {least} and {most}"))
+/// Reads the `LIMIT limit` that may end SINTERCARD and ZINTERCARD at position `at`. 0 stands for no limit.
+pub(crate) fn parse_limit(args: Args<'_>, at: usize) -> Result<usize, Error> {
+    let limit = match (args.get(at), args.get(at + 1)) {
+        (None, _) => 0,
+        (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
+            parse_usize(limit).ok_or_else(|| Error::other("ERR LIMIT can't be negative"))?
+        }
+        _ => return Err(Error::Syntax),
+    };
+    if args.len() > at + 2 { Err(Error::Syntax) } else { Ok(limit) }
 }
 
 /// Loads the value of each key. Repeated keys share one value, so that a request cannot multiply the memory of a small set.

@@ -87,8 +87,7 @@ fn parse_order(args: Args<'_>) -> Result<(usize, bool), Error> {
 }
 
 fn parse_limit(word: &[u8]) -> Result<usize, Error> {
-    let limit = parse_integer(word).and_then(|it| usize::try_from(it).ok());
-    limit.filter(|it| (1..=SLOT_COUNT).contains(it)).ok_or_else(|| {
+    parse_usize(word).filter(|it| (1..=SLOT_COUNT).contains(it)).ok_or_else(|| {
         Error::other("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).")
     })
 }

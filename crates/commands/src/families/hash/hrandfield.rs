@@ -23,7 +23,7 @@ use annulet_resp::Version;
 use annulet_store::value::{Field, Hash, HashView};
 
 use crate::api::prelude::*;
-use crate::api::sample;
+use crate::api::sample::{self, SampleOptions};
 use crate::util::random::Random;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -42,7 +42,7 @@ pub(crate) const SPEC: Spec = Spec {
 const FIELDS_PASSED: usize = 32;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let options = SampleOptions::parse(args)?;
+    let options = SampleOptions::parse(args, b"withvalues")?;
     let now = cx.now();
     let mut random = cx.random(args.at(1));
     if let Some(SampleOptions { count, .. }) = options {
@@ -63,45 +63,13 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     };
     let wanted = sample::size(count, length);
     sample::check_reply(wanted, reply)?;
-    if count < 0 {
-        return repeated(
-            hash,
-            now,
-            wanted,
-            length,
-            &mut random,
-            FieldWriter { reply, with_values },
-        );
-    }
     let mut writer = FieldWriter { reply, with_values };
+    if count < 0 {
+        return repeated(hash, now, wanted, length, &mut random, writer);
+    }
     writer.begin(wanted);
     distinct(hash, now, wanted, length, &mut random, |field| writer.field(field));
     Ok(())
-}
-
-/// The options after the key.
-struct SampleOptions {
-    count: i64,
-    with_values: bool,
-}
-
-impl SampleOptions {
-    fn parse(args: Args<'_>) -> Result<Option<Self>, Error> {
-        let Some(count) = args.get(2) else { return Ok(None) };
-        let count = parse_integer(count).ok_or(Error::NotAnInteger)?;
-        if count == i64::MIN {
-            return Err(crate::families::set::out_of_range());
-        }
-        let with_values = match args.get(3) {
-            None => false,
-            Some(word) if word.eq_ignore_ascii_case(b"withvalues") && args.len() == 4 => true,
-            Some(_) => return Err(Error::Syntax),
-        };
-        if with_values && count.abs() > i64::MAX / 2 {
-            return Err(Error::other("ERR value is out of range"));
-        }
-        Ok(Some(Self { count, with_values }))
-    }
 }
 
 /// Passes `wanted` different fields of `length` to `emit`, each choice as likely as any other.

@@ -23,6 +23,7 @@ use annulet_store::value::{List, ListEdit, ListPositions};
 use super::{position, range};
 use crate::api::events::EventClass;
 use crate::api::prelude::*;
+use crate::api::sample::parse_signed_count;
 
 pub(crate) const LSET: Spec = Spec {
     name: "lset",
@@ -96,10 +97,7 @@ fn insert(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 }
 
 fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let count = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
-    if count == i64::MIN {
-        return Err(crate::families::set::out_of_range());
-    }
+    let count = parse_signed_count(args.at(2))?;
     let bytes = cx.value_bytes(args.at(1));
     cx.budget(Cost::Bytes(bytes))?;
     let Some(list) = cx.view::<List>(args.at(1))? else {
@@ -107,17 +105,10 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
         return Ok(());
     };
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let members = list.iter().enumerate();
-    let mut positions: Vec<usize> = match count < 0 {
-        false => {
-            let equal = members.filter(|(_, member)| *member == args.at(3));
-            equal.map(|(position, _)| position).take(max).collect()
-        }
-        true => {
-            let equal = members.rev().filter(|(_, member)| *member == args.at(3));
-            equal.map(|(position, _)| position).take(max).collect()
-        }
-    };
+    let equal = list.iter().enumerate().filter(|(_, member)| *member == args.at(3));
+    let equal = equal.map(|(position, _)| position);
+    let mut positions: Vec<usize> =
+        if count < 0 { equal.rev().take(max).collect() } else { equal.take(max).collect() };
     positions.sort_unstable();
     if !positions.is_empty() {
         cx.budget(Cost::Lookups(positions.len()))?;

@@ -18,6 +18,7 @@
 use annulet_store::value::List;
 
 use crate::api::prelude::*;
+use crate::api::sample::parse_signed_count;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "lpos",
@@ -43,30 +44,23 @@ impl LposOptions {
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
             let value = options.next().ok_or(Error::Syntax)?;
-            let number = || parse_integer(value);
-            let limit = || number().and_then(|number| usize::try_from(number).ok());
             match option.to_ascii_lowercase().as_slice() {
-                b"rank" => match number().ok_or(Error::NotAnInteger)? {
+                b"rank" => match parse_signed_count(value)? {
                     0 => {
                         return Err(Error::other(
                             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list",
                         ));
                     }
-                    i64::MIN => {
-                        return Err(Error::other(
-                            "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
-                        ));
-                    }
                     rank => search.rank = rank,
                 },
                 b"count" => {
-                    let count =
-                        limit().ok_or_else(|| Error::other("ERR COUNT can't be negative"))?;
+                    let count = parse_usize(value)
+                        .ok_or_else(|| Error::other("ERR COUNT can't be negative"))?;
                     search.count = Some(count);
                 }
                 b"maxlen" => {
-                    let max =
-                        limit().ok_or_else(|| Error::other("ERR MAXLEN can't be negative"))?;
+                    let max = parse_usize(value)
+                        .ok_or_else(|| Error::other("ERR MAXLEN can't be negative"))?;
                     search.compared_max = if max == 0 { usize::MAX } else { max };
                 }
                 _ => return Err(Error::Syntax),
@@ -75,13 +69,20 @@ impl LposOptions {
         Ok(search)
     }
 
-    /// Returns the number of matches to find.
-    fn wanted(&self) -> usize {
-        match self.count {
+    /// Returns the positions of the wanted matches of `element` among `members`, which come with their positions.
+    fn find<'m>(
+        &self,
+        members: impl Iterator<Item = (usize, &'m [u8])>,
+        element: &[u8],
+    ) -> Vec<usize> {
+        let wanted = match self.count {
             None => 1,
             Some(0) => usize::MAX,
             Some(count) => count,
-        }
+        };
+        let skipped = (self.rank.unsigned_abs() - 1) as usize;
+        let equal = members.take(self.compared_max).filter(|(_, member)| *member == element);
+        equal.map(|(position, _)| position).skip(skipped).take(wanted).collect()
     }
 }
 
@@ -92,26 +93,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     })?;
     let mut found = Vec::new();
     if let Some(list) = cx.view::<List>(args.at(1))? {
-        let skipped = (search.rank.unsigned_abs() - 1) as usize;
         let members = list.iter().enumerate();
-        let is_equal = |(_, member): &(usize, &[u8])| *member == args.at(2);
-        let position = |(position, _): (usize, &[u8])| position;
         found = match search.rank < 0 {
-            false => members
-                .take(search.compared_max)
-                .filter(is_equal)
-                .map(position)
-                .skip(skipped)
-                .take(search.wanted())
-                .collect(),
-            true => members
-                .rev()
-                .take(search.compared_max)
-                .filter(is_equal)
-                .map(position)
-                .skip(skipped)
-                .take(search.wanted())
-                .collect(),
+            false => search.find(members, args.at(2)),
+            true => search.find(members.rev(), args.at(2)),
         };
     }
     match (search.count, found.first()) {

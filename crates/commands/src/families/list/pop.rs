@@ -47,8 +47,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: ListEnd
         }
         return Ok(());
     };
-    let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
-    let count = count.ok_or(Error::NotPositive)?;
+    let count = parse_usize(count).ok_or(Error::NotPositive)?;
     let found = pop(cx, args.at(1), end, count, |count, members| {
         reply.array(count);
         write_popped(members, reply)

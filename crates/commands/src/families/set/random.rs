@@ -18,7 +18,7 @@
 use annulet_store::value::{Set, SetEdit};
 
 use crate::api::prelude::*;
-use crate::api::sample;
+use crate::api::{pop_args, sample};
 use crate::util::random::choose;
 
 pub(crate) const SPOP: Spec = Spec {
@@ -42,14 +42,7 @@ pub(crate) const SRANDMEMBER: Spec = Spec {
 };
 
 fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    if args.len() > 3 {
-        return Err(Error::Syntax);
-    }
-    let count = args.get(2).map(|count| {
-        let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
-        count.ok_or(Error::NotPositive)
-    });
-    let count = count.transpose()?;
+    let count = pop_args::optional_count(args)?;
     if let Some(count) = count {
         cx.budget_members::<Set>(args.at(1), Cost::Edits, |set| count.min(set.len()))?;
     }
@@ -76,11 +69,7 @@ fn random_members(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -
     if args.len() > 3 {
         return Err(Error::Syntax);
     }
-    let count = args.get(2).map(|count| parse_integer(count).ok_or(Error::NotAnInteger));
-    let count = count.transpose()?;
-    if count == Some(i64::MIN) {
-        return Err(super::out_of_range());
-    }
+    let count = args.get(2).map(sample::parse_signed_count).transpose()?;
     let mut random = cx.random(args.at(1));
     if let Some(count) = count {
         cx.budget_members::<Set>(args.at(1), Cost::Lookups, |set| sample::size(count, set.len()))?;

@@ -226,25 +226,13 @@ fn store(
 }
 
 fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let keys = parse_integer(args.at(1)).and_then(|keys| usize::try_from(keys).ok());
-    let keys = keys
+    let keys = parse_usize(args.at(1))
         .filter(|keys| *keys > 0)
         .ok_or_else(|| Error::other("ERR numkeys should be greater than 0"))?;
     if keys > args.len() - 2 {
         return Err(Error::other("ERR Number of keys can't be greater than number of args"));
     }
-    let limit = match (args.get(2 + keys), args.get(3 + keys)) {
-        (None, _) => 0,
-        (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
-            let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or_else(|| Error::other("ERR LIMIT can't be negative"))?;
-            if args.len() > keys + 4 {
-                return Err(Error::Syntax);
-            }
-            limit
-        }
-        _ => return Err(Error::Syntax),
-    };
+    let limit = super::parse_limit(args, 2 + keys)?;
     let sets = sets(cx, args.iter().skip(2).take(keys))?;
     let mut count = 0_usize;
     intersection(cx, &sets, &mut |_| {

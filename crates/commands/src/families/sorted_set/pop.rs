@@ -24,7 +24,7 @@ use annulet_resp::Version;
 use annulet_store::value::{SortedSet, SortedSetEdit, Type};
 use smallvec::SmallVec;
 
-use crate::api::pop_args::{PopArgs, timeout};
+use crate::api::pop_args::{PopArgs, optional_count, timeout};
 use crate::api::prelude::*;
 
 pub(crate) const ZPOPMIN: Spec = Spec {
@@ -160,14 +160,7 @@ fn take(
 }
 
 fn pop(cx: &mut Context<'_>, args: Args<'_>, side: PopSide, reply: &mut Reply<'_>) -> Outcome {
-    if args.len() > 3 {
-        return Err(Error::Syntax);
-    }
-    let count = args.get(2).map(|count| {
-        let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
-        count.ok_or(Error::NotPositive)
-    });
-    let count = count.transpose()?;
+    let count = optional_count(args)?;
     let taken = take(cx, args.at(1), side, count.unwrap_or(1), reply)?;
     let in_pairs = count.is_some() && reply.version() == Version::Resp3;
     reply.array(if in_pairs { taken.len() } else { 2 * taken.len() });

@@ -15,7 +15,7 @@ use annulet_store::value::SortedSet;
 
 use super::write_members;
 use crate::api::prelude::*;
-use crate::api::sample;
+use crate::api::sample::{self, SampleOptions};
 use crate::util::random::choose;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -31,27 +31,15 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let count = args.get(2).map(|count| parse_integer(count).ok_or(Error::NotAnInteger));
-    let count = count.transpose()?;
-    if count == Some(i64::MIN) {
-        return Err(crate::families::set::out_of_range());
-    }
-    let with_scores = match args.get(3) {
-        None => false,
-        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(b"withscores") => true,
-        Some(_) => return Err(Error::Syntax),
-    };
-    if with_scores && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
-        return Err(Error::other("ERR value is out of range"));
-    }
+    let options = SampleOptions::parse(args, b"withscores")?;
     let mut random = cx.random(args.at(1));
-    if let Some(count) = count {
+    if let Some(SampleOptions { count, .. }) = options {
         cx.budget_members::<SortedSet>(args.at(1), Cost::Lookups, |set| {
             sample::size(count, set.len())
         })?;
     }
     let set = cx.view::<SortedSet>(args.at(1))?;
-    let Some(count) = count else {
+    let Some(SampleOptions { count, with_values }) = options else {
         let chosen = set.and_then(|set| set.get(random.below(set.len())));
         reply.bulk_or_null(chosen.map(|(member, _)| member));
         return Ok(());
@@ -64,10 +52,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     sample::check_reply(wanted, reply)?;
     if count < 0 {
         let members = (0..wanted).filter_map(|_| set.get(random.below(set.len())));
-        write_members(wanted, members, with_scores, reply);
+        write_members(wanted, members, with_values, reply);
     } else {
         let ranks = choose(wanted, set.len(), &mut random).into_iter();
-        write_members(wanted, ranks.filter_map(|rank| set.get(rank)), with_scores, reply);
+        write_members(wanted, ranks.filter_map(|rank| set.get(rank)), with_values, reply);
     }
     Ok(())
 }

@@ -30,7 +30,7 @@ use annulet_store::value::{Collection, ScoredMembers, Set, SortedSet, SortedSetE
 
 use super::{score, write_members};
 use crate::api::prelude::*;
-use crate::families::set::load_operands;
+use crate::families::set::{load_operands, parse_limit};
 use crate::util::listpack_scores::with_stored_scores;
 
 pub(crate) const ZUNION: Spec = Spec {
@@ -130,20 +130,9 @@ impl Aggregate {
             // Infinities of both signs cancel out, as in Redis.
             Self::Sum if (a + b).is_nan() => 0.0,
             Self::Sum => a + b,
-            Self::Min => {
-                if b < a {
-                    b
-                } else {
-                    a
-                }
-            }
-            Self::Max => {
-                if b > a {
-                    b
-                } else {
-                    a
-                }
-            }
+            Self::Min if b < a => b,
+            Self::Max if b > a => b,
+            Self::Min | Self::Max => a,
         }
     }
 }
@@ -195,6 +184,23 @@ impl InputSet {
     }
 }
 
+/// Reads `numkeys`, at position `at`, and loads the sets of the keys that follow it. `name` is the name of the command.
+fn load_sources(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    at: usize,
+    name: &str,
+) -> Result<Vec<Rc<InputSet>>, Error> {
+    let keys = parse_integer(args.at(at)).ok_or(Error::NotAnInteger)?;
+    let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0).ok_or_else(|| {
+        Error::Other(format!("ERR at least 1 input key is needed for '{name}' command"))
+    })?;
+    if keys > args.len() - at - 1 {
+        return Err(Error::Syntax);
+    }
+    load_operands(args.iter().skip(at + 1).take(keys), |key| InputSet::of(cx, key))
+}
+
 struct SetOperationArgs {
     /// The sets to combine, each with its weight.
     sources: Vec<(Rc<InputSet>, f64)>,
@@ -211,15 +217,8 @@ impl SetOperationArgs {
         name: &str,
         operation: SetOperation,
     ) -> Result<Self, Error> {
-        let keys = parse_integer(args.at(at)).ok_or(Error::NotAnInteger)?;
-        let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0).ok_or_else(|| {
-            Error::Other(format!("ERR at least 1 input key is needed for '{name}' command"))
-        })?;
-        if keys > args.len() - at - 1 {
-            return Err(Error::Syntax);
-        }
-        let sources =
-            load_operands(args.iter().skip(at + 1).take(keys), |key| InputSet::of(cx, key))?;
+        let sources = load_sources(cx, args, at, name)?;
+        let keys = sources.len();
         let sources = sources.into_iter().map(|source| (source, 1.0)).collect();
         let mut query = Self { sources, aggregate: Aggregate::Sum, with_scores: false };
         let mut words = args.iter().skip(at + 1 + keys);
@@ -354,27 +353,8 @@ fn store(
 }
 
 fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let keys = parse_integer(args.at(1)).ok_or(Error::NotAnInteger)?;
-    let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0);
-    let keys = keys.ok_or_else(|| {
-        Error::other("ERR at least 1 input key is needed for 'zintercard' command")
-    })?;
-    if keys > args.len() - 2 {
-        return Err(Error::Syntax);
-    }
-    let sources = load_operands(args.iter().skip(2).take(keys), |key| InputSet::of(cx, key))?;
-    let limit = match (args.get(2 + keys), args.get(3 + keys)) {
-        (None, _) => 0,
-        (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
-            let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or_else(|| Error::other("ERR LIMIT can't be negative"))?;
-            if args.len() > keys + 4 {
-                return Err(Error::Syntax);
-            }
-            limit
-        }
-        _ => return Err(Error::Syntax),
-    };
+    let sources = load_sources(cx, args, 1, "zintercard")?;
+    let limit = parse_limit(args, 2 + sources.len())?;
     let mut count = 0_usize;
     if let Some(smallest) = sources.iter().min_by_key(|source| source.len()) {
         cx.budget(Cost::Lookups(smallest.len() * sources.len()))?;

@@ -32,10 +32,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         }
         None => COUNT,
         Some(b"-1") => usize::MAX,
-        Some(word) => {
-            let count = parse_integer(word).and_then(|count| usize::try_from(count).ok());
-            count.ok_or_else(|| Error::other("ERR count should be greater than or equal to -1"))?
-        }
+        Some(word) => parse_usize(word)
+            .ok_or_else(|| Error::other("ERR count should be greater than or equal to -1"))?,
     };
     let entries = cx.server.slow_commands(count);
     reply.array(entries.len());
