@@ -63,9 +63,19 @@ impl<'a> MemberScan<'a> {
         is_shown
     }
 
-    /// Returns whether the call has looked at enough members.
-    pub(crate) fn is_done(&self) -> bool {
-        self.members_left == 0 || self.bytes_left == 0
+    /// Calls `step` with one position after the other, from `position` on, until the call has looked at enough members.
+    /// `step` returns the next position, `None` at the end. Returns the cursor of the reply.
+    pub(crate) fn run(
+        &mut self,
+        mut position: u64,
+        mut step: impl FnMut(&mut Self, u64) -> Option<u64>,
+    ) -> u64 {
+        loop {
+            match step(self, position) {
+                Some(next) if self.members_left > 0 && self.bytes_left > 0 => position = next,
+                next => return next.unwrap_or(0),
+            }
+        }
     }
 
     /// Writes the next cursor, 0 at the end, and how many elements follow.

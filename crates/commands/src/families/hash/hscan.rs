@@ -36,24 +36,20 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let now = cx.now();
-    let mut position = MemberScan::cursor(args)?;
+    let position = MemberScan::cursor(args)?;
     let Some(hash) = cx.view::<Hash>(args.at(1))? else {
         MemberScan::write_end(reply);
         return Ok(());
     };
     let mut scan = MemberScan::parse(args, true)?;
     let mut found = Vec::new();
-    let next = loop {
-        let next = hash.scan(now, position, |field| {
+    let next = scan.run(position, |scan, position| {
+        hash.scan(now, position, |field| {
             if scan.visit(field.name, field.value.len()) {
                 found.push(field);
             }
-        });
-        match next {
-            Some(next) if !scan.is_done() => position = next,
-            next => break next.unwrap_or(0),
-        }
-    };
+        })
+    });
     scan.begin(next, if scan.no_values { found.len() } else { found.len() * 2 }, reply);
     for field in found {
         reply.bulk(field.name);

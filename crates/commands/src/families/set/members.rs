@@ -129,24 +129,20 @@ fn change(
 }
 
 fn scan(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut position = MemberScan::cursor(args)?;
+    let position = MemberScan::cursor(args)?;
     let Some(set) = cx.view::<Set>(args.at(1))? else {
         MemberScan::write_end(reply);
         return Ok(());
     };
     let mut scan = MemberScan::parse(args, false)?;
     let mut found = Vec::new();
-    let next = loop {
-        let next = set.scan(position, |member| {
+    let next = scan.run(position, |scan, position| {
+        set.scan(position, |member| {
             if scan.visit(member, 0) {
                 found.push(member);
             }
-        });
-        match next {
-            Some(next) if !scan.is_done() => position = next,
-            next => break next.unwrap_or(0),
-        }
-    };
+        })
+    });
     scan.begin(next, found.len(), reply);
     found.iter().for_each(|member| reply.bulk(member));
     Ok(())

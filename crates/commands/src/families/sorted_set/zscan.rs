@@ -27,24 +27,20 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut position = MemberScan::cursor(args)?;
+    let position = MemberScan::cursor(args)?;
     let Some(set) = cx.view::<SortedSet>(args.at(1))? else {
         MemberScan::write_end(reply);
         return Ok(());
     };
     let mut scan = MemberScan::parse(args, false)?;
     let mut found = Vec::new();
-    let next = loop {
-        let next = set.scan(position, |member, score| {
+    let next = scan.run(position, |scan, position| {
+        set.scan(position, |member, score| {
             if scan.visit(member, 0) {
                 found.push((member, score));
             }
-        });
-        match next {
-            Some(next) if !scan.is_done() => position = next,
-            next => break next.unwrap_or(0),
-        }
-    };
+        })
+    });
     scan.begin(next, found.len() * 2, reply);
     for (member, score) in found {
         reply.bulk(member);
