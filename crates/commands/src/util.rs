@@ -3,6 +3,7 @@
 //! They are functions of their arguments, know no command or context, and may run on any thread. Their input comes from clients,
 //! so malformed input is an error and never a panic.
 
+pub(crate) mod c_string;
 pub(crate) mod double;
 pub(crate) mod glob;
 pub(crate) mod listpack_scores;

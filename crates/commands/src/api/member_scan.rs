@@ -2,6 +2,7 @@
 
 use annulet_resp::{Args, Error, Reply, parse_integer};
 
+use crate::util::c_string::{split_sign, up_to_nul, without_spaces};
 use crate::util::glob::Glob;
 
 /// Members that a call looks at without COUNT.
@@ -96,17 +97,11 @@ impl<'a> MemberScan<'a> {
 /// Reads a cursor as Redis 8 does, with the rules of C's `strtoull`: white space and a sign may come first, but negative
 /// numbers are refused. A NUL byte ends the text.
 pub(crate) fn parse_cursor(word: &[u8]) -> Option<u64> {
-    let word = word.split(|byte| *byte == 0).next().unwrap_or_default();
+    let word = up_to_nul(word);
     if parse_integer(word).is_some_and(|number| number < 0) {
         return None;
     }
-    let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'\x0b';
-    let spaces = word.iter().take_while(|byte| is_space(byte)).count();
-    let (digits, is_negative) = match &word[spaces..] {
-        [b'-', digits @ ..] => (digits, true),
-        [b'+', digits @ ..] => (digits, false),
-        digits => (digits, false),
-    };
+    let (is_negative, digits) = split_sign(without_spaces(word));
     if digits.is_empty() {
         return None;
     }

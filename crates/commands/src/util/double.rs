@@ -1,5 +1,6 @@
 //! Doubles as C's `strtod` reads them: scores, weights and the ends of ranges.
 
+use crate::util::c_string::{up_to_nul, without_spaces};
 use crate::util::long_double::LongDouble;
 
 /// Reads a score: decimal, hexadecimal (`0x1.8p3`) or `inf`, with nothing before or after it.
@@ -27,23 +28,13 @@ pub(crate) fn parse(word: &[u8]) -> Option<f64> {
 /// Other than a score, it may have spaces in front, ends at the first byte 0, and is 0 when it is empty. Numbers that are too
 /// large for a double are infinite, and those that are too small are 0.
 pub(crate) fn parse_bound(word: &[u8]) -> Option<f64> {
-    let word = up_to_zero(word);
+    let word = up_to_nul(word);
     if word.is_empty() { Some(0.0) } else { read(without_spaces(word)) }
-}
-
-fn up_to_zero(word: &[u8]) -> &[u8] {
-    word.split(|byte| *byte == 0).next().unwrap_or_default()
-}
-
-/// Returns the word without the spaces in front of it.
-fn without_spaces(word: &[u8]) -> &[u8] {
-    let is_space = |byte: &&u8| byte.is_ascii_whitespace() || **byte == b'\x0b';
-    &word[word.iter().take_while(is_space).count()..]
 }
 
 /// Reads a number by which SORT compares: with the freedoms of the end of a range, but not out of range.
 pub(crate) fn parse_weight(word: &[u8]) -> Option<f64> {
-    let word = up_to_zero(word);
+    let word = up_to_nul(word);
     if word.is_empty() { Some(0.0) } else { parse(without_spaces(word)) }
 }
 

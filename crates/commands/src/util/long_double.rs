@@ -6,6 +6,8 @@ use std::fmt;
 
 use num_bigint::BigUint;
 
+use crate::util::c_string::split_sign;
+
 /// A number of 64 significant bits, or an infinity of either sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LongDouble {
@@ -41,11 +43,7 @@ impl LongDouble {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let (negative, text) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            _ => (false, text),
-        };
+        let (negative, text) = split_sign(text);
         if text.eq_ignore_ascii_case(b"inf") || text.eq_ignore_ascii_case(b"infinity") {
             return Some(Self::Infinite);
         }
@@ -226,11 +224,7 @@ fn split_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, i64,
 
 /// Reads an exponent; one beyond the bounds becomes the bound.
 fn signed(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
+    let (negative, digits) = split_sign(text);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }

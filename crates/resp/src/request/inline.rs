@@ -86,9 +86,10 @@ fn read_double_quoted<'a>(
         let (byte, tail) = match rest {
             [b'"', tail @ ..] => return Ok(tail),
             [b'\\', b'x', high, low, tail @ ..]
-                if let (Some(high), Some(low)) = (hex_digit(*high), hex_digit(*low)) =>
+                if let (Some(high), Some(low)) =
+                    (char::from(*high).to_digit(16), char::from(*low).to_digit(16)) =>
             {
-                (high << 4 | low, tail)
+                ((high << 4 | low) as u8, tail)
             }
             [b'\\', escaped, tail @ ..] => (unescape(*escaped), tail),
             [byte, tail @ ..] => (*byte, tail),
@@ -131,15 +132,6 @@ fn unescape(byte: u8) -> u8 {
         b'b' => 0x08,
         b'a' => 0x07,
         other => other,
-    }
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) mod unpause;
 use crate::api::container;
 use crate::api::prelude::*;
 use crate::api::server::ClientSnapshot;
+use crate::util::c_string::up_to_nul;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client",
@@ -105,11 +106,6 @@ fn on_or_off(word: &[u8]) -> Result<bool, Error> {
 /// name.
 pub(super) fn is_attribute(bytes: &[u8]) -> bool {
     up_to_nul(bytes).iter().all(u8::is_ascii_graphic)
-}
-
-/// Returns an attribute up to the first NUL byte: Redis ignores the rest.
-fn up_to_nul(bytes: &[u8]) -> &[u8] {
-    bytes.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use annulet_store::value::StreamId;
 
 use crate::api::prelude::*;
+use crate::util::c_string::up_to_nul;
 
 /// Longer texts are no ids.
 const TEXT_BYTES_MAX: usize = 127;
@@ -30,7 +31,7 @@ pub(super) fn halves(text: &[u8]) -> Result<(&[u8], Option<&[u8]>), Error> {
         return Err(invalid());
     }
     // As in Redis, an id ends at the first byte 0.
-    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = up_to_nul(text);
     Ok(match text.iter().position(|byte| *byte == b'-') {
         Some(dash) => (&text[..dash], Some(&text[dash + 1..])),
         None => (text, None),

@@ -9,10 +9,11 @@
 
 use std::fmt::Write;
 
-use super::{ClientType, OWN_FLAGS, connections, up_to_nul};
+use super::{ClientType, OWN_FLAGS, connections};
 use crate::api::prelude::*;
 use crate::api::server::ClientSnapshot;
 use crate::api::tracking::{TrackingMode, shown_redirect};
+use crate::util::c_string::up_to_nul;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|list",
