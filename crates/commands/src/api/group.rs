@@ -79,23 +79,4 @@ impl Group {
             Self::Transactions => "transactions",
         }
     }
-
-    /// Returns the access category of all its commands, without the `@`. Other groups have categories that are flags of the
-    /// single command.
-    pub const fn category(self) -> Option<&'static str> {
-        match self {
-            Self::Bitmap => Some("bitmap"),
-            Self::Geo => Some("geo"),
-            Self::Hash => Some("hash"),
-            Self::HyperLogLog => Some("hyperloglog"),
-            Self::List => Some("list"),
-            Self::Scripting => Some("scripting"),
-            Self::Set => Some("set"),
-            Self::SortedSet => Some("sortedset"),
-            Self::Stream => Some("stream"),
-            Self::String => Some("string"),
-            Self::Transactions => Some("transaction"),
-            Self::Cluster | Self::Connection | Self::Generic | Self::PubSub | Self::Server => None,
-        }
-    }
 }

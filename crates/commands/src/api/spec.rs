@@ -357,21 +357,22 @@ impl Spec {
     pub(crate) fn memberships(&self) -> [(bool, &'static str); 21] {
         let has = |flag| self.flags.contains(flag);
         // A container is in no category of a group; its subcommands are.
-        let group = if has(Flags::CONTAINER) { None } else { self.group.category() };
+        // Groups that are not named here have categories that are flags of the single command.
+        let is_in = |group| self.group == group && !has(Flags::CONTAINER);
         let sorts = has(Flags::SORTS);
         [
             (has(Flags::KEYSPACE), "keyspace"),
             (has(Flags::READ) && self.group != Group::Scripting, "read"),
             (has(Flags::WRITE), "write"),
-            (sorts || group == Some("set"), "set"),
-            (sorts || group == Some("sortedset"), "sortedset"),
-            (sorts || group == Some("list"), "list"),
-            (group == Some("hash"), "hash"),
-            (group == Some("string"), "string"),
-            (group == Some("bitmap"), "bitmap"),
-            (group == Some("hyperloglog"), "hyperloglog"),
-            (group == Some("geo"), "geo"),
-            (group == Some("stream"), "stream"),
+            (sorts || is_in(Group::Set), "set"),
+            (sorts || is_in(Group::SortedSet), "sortedset"),
+            (sorts || is_in(Group::List), "list"),
+            (is_in(Group::Hash), "hash"),
+            (is_in(Group::String), "string"),
+            (is_in(Group::Bitmap), "bitmap"),
+            (is_in(Group::HyperLogLog), "hyperloglog"),
+            (is_in(Group::Geo), "geo"),
+            (is_in(Group::Stream), "stream"),
             (has(Flags::PUBSUB), "pubsub"),
             (has(Flags::ADMIN) || has(Flags::CALLED_ADMIN), "admin"),
             (has(Flags::FAST), "fast"),
@@ -379,8 +380,8 @@ impl Spec {
             (has(Flags::BLOCKING), "blocking"),
             (has(Flags::DANGEROUS) || has(Flags::ADMIN), "dangerous"),
             (has(Flags::CONNECTION), "connection"),
-            (group == Some("transaction"), "transaction"),
-            (group == Some("scripting"), "scripting"),
+            (is_in(Group::Transactions), "transaction"),
+            (is_in(Group::Scripting), "scripting"),
         ]
     }
 }

@@ -6,7 +6,7 @@ mod multibulk;
 
 pub use self::batch::Batch;
 pub use self::inline::split_line;
-use self::multibulk::{Multibulk, MultibulkProgress};
+use self::multibulk::Multibulk;
 use bytes::BytesMut;
 
 use crate::args::ArgSpan;
@@ -106,7 +106,7 @@ impl RequestParser {
         {
             return Ok(Progress::Incomplete { missing_bytes_min: large.missing_bytes() });
         }
-        let step = match input.first() {
+        let progress = match input.first() {
             None => return Ok(Progress::Incomplete { missing_bytes_min: 1 }),
             Some(b'*') => {
                 self.form = RequestFormat::Multibulk;
@@ -131,16 +131,11 @@ impl RequestParser {
                 self.read_inline(input)?
             }
         };
-        Ok(match step {
-            MultibulkProgress::Incomplete { missing_bytes_min } => {
-                Progress::Incomplete { missing_bytes_min }
-            }
-            MultibulkProgress::Complete { length } => {
-                self.completed = true;
-                self.shared = self.large.take().map(LargeArg::into_shared);
-                Progress::Request { length, form: self.form }
-            }
-        })
+        if let Progress::Request { .. } = progress {
+            self.completed = true;
+            self.shared = self.large.take().map(LargeArg::into_shared);
+        }
+        Ok(progress)
     }
 
     /// Returns the request that the last call of [`RequestParser::parse`] completed, read from the same input. There
@@ -194,10 +189,10 @@ impl RequestParser {
         large + self.words.capacity() + self.spans.capacity() * size_of::<ArgSpan>()
     }
 
-    fn read_inline(&mut self, input: &[u8]) -> Result<MultibulkProgress, ProtocolError> {
+    fn read_inline(&mut self, input: &[u8]) -> Result<Progress, ProtocolError> {
         let Some(line) = inline::find_line(input, self.inline_searched, &self.limits)? else {
             self.inline_searched = input.len();
-            return Ok(MultibulkProgress::Incomplete { missing_bytes_min: 1 });
+            return Ok(Progress::Incomplete { missing_bytes_min: 1 });
         };
         if let Some(foreign) = ForeignProtocol::of_line(&input[..line.end]) {
             return Err(ProtocolError::Foreign(foreign));
@@ -205,7 +200,7 @@ impl RequestParser {
         self.words.clear();
         self.spans.clear();
         inline::split_words(&input[..line.end], &mut self.words, &mut self.spans)?;
-        Ok(MultibulkProgress::Complete { length: line.next })
+        Ok(Progress::Request { length: line.next, form: RequestFormat::Inline })
     }
 
     /// Forgets the completed request, and the memory that an unusually large one took.

@@ -5,6 +5,7 @@
 
 use memchr::memchr;
 
+use super::{Progress, RequestFormat};
 use crate::args::ArgSpan;
 use crate::{Limits, ProtocolError, parse_integer};
 
@@ -28,13 +29,7 @@ const UNCOUNTED_ARGS: usize = 1 << 20;
 /// Bytes that each position beyond these counts: its size, twice because of how its list grows.
 const POSITION_BYTES: usize = 2 * size_of::<ArgSpan>();
 
-/// The result of a call of [`Multibulk::read`].
-pub(super) enum MultibulkProgress {
-    Incomplete { missing_bytes_min: usize },
-    Complete { length: usize },
-}
-
-const LINE_INCOMPLETE: MultibulkProgress = MultibulkProgress::Incomplete { missing_bytes_min: 1 };
+const LINE_INCOMPLETE: Progress = Progress::Incomplete { missing_bytes_min: 1 };
 
 /// A line that carries a number, read whole.
 struct LengthHeader {
@@ -108,7 +103,7 @@ impl Multibulk {
         input: &[u8],
         limits: &Limits,
         spans: &mut Vec<ArgSpan>,
-    ) -> Result<MultibulkProgress, ProtocolError> {
+    ) -> Result<Progress, ProtocolError> {
         let mut args_left = match self.args_left {
             Some(args_left) => args_left,
             None => match self.read_count(input, limits)? {
@@ -128,9 +123,7 @@ impl Multibulk {
             let end = self.cursor + length;
             let Some(terminator) = input.get(end..end + 2) else {
                 self.length = Some(length);
-                return Ok(MultibulkProgress::Incomplete {
-                    missing_bytes_min: end + 2 - input.len(),
-                });
+                return Ok(Progress::Incomplete { missing_bytes_min: end + 2 - input.len() });
             };
             if terminator != b"\r\n" {
                 self.length = Some(length);
@@ -141,7 +134,7 @@ impl Multibulk {
             self.length = None;
             args_left -= 1;
         }
-        Ok(MultibulkProgress::Complete { length: self.cursor })
+        Ok(Progress::Request { length: self.cursor, form: RequestFormat::Multibulk })
     }
 
     /// Returns the start and the length of the current argument, if its length is known.

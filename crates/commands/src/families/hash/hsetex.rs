@@ -17,7 +17,7 @@
 //! > HTTL user FIELDS 1 token
 //! 1) (integer) -1
 
-use annulet_store::value::{Hash, HashEdit, HashView};
+use annulet_store::value::{Hash, HashEdit};
 
 use super::fields;
 use crate::api::expiry::ExpiryFormat;
@@ -43,10 +43,11 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let now = cx.now();
-    let HsetexOptions { condition, lifetime, first } = HsetexOptions::parse(args, now)?;
+    let HsetexOptions { must_exist, lifetime, first } = HsetexOptions::parse(args, now)?;
     let pairs = || (first..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
     let mut hash = cx.edit::<Hash>(args.at(1))?;
-    let is_wanted = pairs().all(|(field, _)| condition.holds(hash.view(), now, field));
+    let is_wanted = must_exist
+        .is_none_or(|exists| pairs().all(|(field, _)| hash.view().contains(now, field) == exists));
     if is_wanted {
         for (field, value) in pairs() {
             match lifetime {
@@ -71,19 +72,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 
 /// The options before the fields.
 struct HsetexOptions {
-    condition: SetCondition,
+    /// Whether all fields have to exist (FXX) or to be missing (FNX).
+    must_exist: Option<bool>,
     lifetime: TtlOption,
     /// Position of the first field.
     first: usize,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SetCondition {
-    None,
-    /// `FNX`: only if none of the fields exists.
-    IsMissing,
-    /// `FXX`: only if all of the fields exist.
-    Exists,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +88,7 @@ enum TtlOption {
 
 impl HsetexOptions {
     fn parse(args: Args<'_>, now: UnixMillis) -> Result<Self, Error> {
-        let mut condition = None;
+        let mut must_exist = None;
         let mut lifetime = None;
         let mut at = 2;
         while let Some(option) = args.get(at) {
@@ -103,12 +96,11 @@ impl HsetexOptions {
             match option.to_ascii_lowercase().as_slice() {
                 b"fields" => {
                     let first = check_count(args, at)?;
-                    let condition = condition.unwrap_or(SetCondition::None);
                     let lifetime = lifetime.unwrap_or(TtlOption::AsTheHash);
-                    return Ok(Self { condition, lifetime, first });
+                    return Ok(Self { must_exist, lifetime, first });
                 }
-                b"fnx" => set(&mut condition, || Ok(SetCondition::IsMissing), ONE_CONDITION)?,
-                b"fxx" => set(&mut condition, || Ok(SetCondition::Exists), ONE_CONDITION)?,
+                b"fnx" => set(&mut must_exist, || Ok(false), ONE_CONDITION)?,
+                b"fxx" => set(&mut must_exist, || Ok(true), ONE_CONDITION)?,
                 b"keepttl" => set(&mut lifetime, || Ok(TtlOption::AsBefore), ONE_LIFETIME)?,
                 option => {
                     let unknown = || {
@@ -157,14 +149,4 @@ fn check_count(args: Args<'_>, at: usize) -> Result<usize, Error> {
         .filter(|count| *count > 0)
         .ok_or_else(|| Error::other("ERR invalid number of fields"))?;
     if args.len() - first == 2 * count as usize { Ok(first) } else { Err(SPEC.wrong_arity()) }
-}
-
-impl SetCondition {
-    fn holds(self, hash: HashView<'_>, now: UnixMillis, field: &[u8]) -> bool {
-        match self {
-            Self::None => true,
-            Self::IsMissing => !hash.contains(now, field),
-            Self::Exists => hash.contains(now, field),
-        }
-    }
 }

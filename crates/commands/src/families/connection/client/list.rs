@@ -28,46 +28,28 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let filter = ClientFilter::parse(args)?;
-    let clients = connections(cx);
     let mut text = String::new();
-    match filter {
-        ClientFilter::All => clients.iter().for_each(|client| write_line(&mut text, client)),
-        ClientFilter::Type(wanted) => {
-            let clients = clients.iter().filter(|client| ClientType::of(client) == wanted);
-            clients.for_each(|client| write_line(&mut text, client));
+    match args.get(2) {
+        None => connections(cx).iter().for_each(|client| write_line(&mut text, client)),
+        Some(option) if option.eq_ignore_ascii_case(b"type") && args.len() == 4 => {
+            let wanted = ClientType::parse(args.at(3))?;
+            for client in connections(cx).iter().filter(|client| ClientType::of(client) == wanted) {
+                write_line(&mut text, client);
+            }
         }
-        ClientFilter::Ids(ids) => {
-            for id in ids {
+        Some(option) if option.eq_ignore_ascii_case(b"id") && args.len() > 3 => {
+            let clients = connections(cx);
+            for id in args.iter().skip(3) {
+                let id = parse_integer(id).ok_or(Error::InvalidClientId)?;
                 if let Ok(found) = clients.binary_search_by_key(&id, |client| client.id as i64) {
                     write_line(&mut text, &clients[found]);
                 }
             }
         }
+        Some(_) => return Err(Error::Syntax),
     }
     reply.verbatim("txt", &text);
     Ok(())
-}
-
-/// Which connections are asked for.
-enum ClientFilter {
-    All,
-    Type(ClientType),
-    Ids(Vec<i64>),
-}
-
-impl ClientFilter {
-    fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let Some(option) = args.get(2) else { return Ok(Self::All) };
-        if option.eq_ignore_ascii_case(b"type") && args.len() == 4 {
-            return ClientType::parse(args.at(3)).map(Self::Type);
-        }
-        if option.eq_ignore_ascii_case(b"id") && args.len() > 3 {
-            let id = |number| parse_integer(number).ok_or(Error::InvalidClientId);
-            return args.iter().skip(3).map(id).collect::<Result<_, _>>().map(Self::Ids);
-        }
-        Err(Error::Syntax)
-    }
 }
 
 /// Writes the line of one connection. Fields of features that annulet lacks are zero, since tools read fields by name.
