@@ -23,21 +23,21 @@ pub struct StreamDelivery {
 }
 
 /// Ids, in any order.
-#[derive(Clone, Copy, Debug)]
-pub struct StreamIds<'a>(DeltaList<'a, StreamId>);
+pub type StreamIds<'a> = DeltaList<'a, StreamId>;
 
 /// Deliveries, in any order.
-#[derive(Clone, Copy, Debug)]
-pub struct StreamDeliveries<'a>(DeltaList<'a, StreamDelivery>);
+pub type StreamDeliveries<'a> = DeltaList<'a, StreamDelivery>;
 
+/// Items whose encoding holds the difference of each from the previous one.
 #[derive(Clone, Copy, Debug)]
-enum DeltaList<'a, T> {
+pub enum DeltaList<'a, T> {
     Given(&'a [T]),
     /// Number of items that are left, the previous item, and the encoded bytes.
     Packed(u64, T, ByteReader<'a>),
 }
 
-trait DeltaEncoded: Copy + Default {
+/// An item of a [`DeltaList`].
+pub trait DeltaEncoded: Copy + Default {
     /// Appends the encoding of this item, relative to the previous one.
     fn put(self, before: Self, out: &mut Vec<u8>);
     /// Reads the item after `self`.
@@ -80,7 +80,12 @@ fn difference(bytes: &mut ByteReader<'_>, from: u64) -> Option<u64> {
 }
 
 impl<'a, T: DeltaEncoded> DeltaList<'a, T> {
-    fn encode(self, out: &mut Vec<u8>) {
+    /// Returns the list of `items`.
+    pub fn given(items: &'a [T]) -> Self {
+        Self::Given(items)
+    }
+
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
         let len = match self {
             Self::Given(items) => items.len() as u64,
             Self::Packed(len, ..) => len,
@@ -94,7 +99,7 @@ impl<'a, T: DeltaEncoded> DeltaList<'a, T> {
     }
 
     /// Reads a list. Returns `None` for invalid bytes.
-    fn decode(bytes: &mut ByteReader<'a>) -> Option<Self> {
+    pub(super) fn decode(bytes: &mut ByteReader<'a>) -> Option<Self> {
         let len = bytes.number()?;
         let list = Self::Packed(len, T::default(), *bytes);
         let mut item = T::default();
@@ -124,59 +129,7 @@ impl<T: DeltaEncoded> Iterator for DeltaList<'_, T> {
     }
 }
 
-impl<'a> StreamIds<'a> {
-    /// Makes a list of these ids.
-    pub fn given(ids: &'a [StreamId]) -> Self {
-        Self(DeltaList::Given(ids))
-    }
-
-    pub(super) fn encode(self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    pub(super) fn decode(bytes: &mut ByteReader<'a>) -> Option<Self> {
-        DeltaList::decode(bytes).map(Self)
-    }
-}
-
-impl Iterator for StreamIds<'_> {
-    type Item = StreamId;
-
-    fn next(&mut self) -> Option<StreamId> {
-        self.0.next()
-    }
-}
-
-impl PartialEq for StreamIds<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        Iterator::eq(*self, *other)
-    }
-}
-
-impl<'a> StreamDeliveries<'a> {
-    /// Makes a list of these deliveries.
-    pub fn given(deliveries: &'a [StreamDelivery]) -> Self {
-        Self(DeltaList::Given(deliveries))
-    }
-
-    pub(super) fn encode(self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    pub(super) fn decode(bytes: &mut ByteReader<'a>) -> Option<Self> {
-        DeltaList::decode(bytes).map(Self)
-    }
-}
-
-impl Iterator for StreamDeliveries<'_> {
-    type Item = StreamDelivery;
-
-    fn next(&mut self) -> Option<StreamDelivery> {
-        self.0.next()
-    }
-}
-
-impl PartialEq for StreamDeliveries<'_> {
+impl<T: DeltaEncoded + PartialEq> PartialEq for DeltaList<'_, T> {
     fn eq(&self, other: &Self) -> bool {
         Iterator::eq(*self, *other)
     }
