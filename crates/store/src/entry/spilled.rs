@@ -70,7 +70,8 @@ struct SpilledValueState {
 pub struct ValuePin(Arc<Result<Entry, UnreadableValue>>);
 
 /// A spilled value cannot be read. Holds the reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct UnreadableValue(pub String);
 
 impl SpillArea {
@@ -339,11 +340,3 @@ impl fmt::Debug for SpillArea {
         f.debug_struct("SpillArea").field("values", &self.values()).finish_non_exhaustive()
     }
 }
-
-impl fmt::Display for UnreadableValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for UnreadableValue {}

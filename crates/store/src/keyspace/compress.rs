@@ -125,12 +125,9 @@ impl WalkPosition {
                 break;
             }
         }
-        if position < rows.buckets() {
-            self.bucket = index_of(number, position);
-        } else if number + 1 < slot.tables.count() {
-            self.bucket = index_of(number + 1, 0);
-        } else {
-            self.skip_slot();
+        match slot.tables.resume_at(number, position) {
+            Some(index) => self.bucket = index,
+            None => self.skip_slot(),
         }
     }
 }

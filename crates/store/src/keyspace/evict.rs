@@ -284,10 +284,7 @@ impl Evictor {
             }
             position += 1;
         }
-        let next = match position < rows.buckets() {
-            true => Some(index_of(number, position)),
-            false => (number + 1 < slot.tables.count()).then(|| index_of(number + 1, 0)),
-        };
+        let next = slot.tables.resume_at(number, position);
         if self.found.is_empty() {
             return next;
         }

@@ -1,7 +1,6 @@
 //! The log of writes that the target of a slot's export has not received yet, and its limits.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -26,16 +25,9 @@ impl Default for LogLimits {
 }
 
 /// The slot changed faster than its export could be sent. The log was dropped and the export must be aborted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the slot changes faster than it can be exported")]
 pub struct LogOverflow;
-
-impl fmt::Display for LogOverflow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the slot changes faster than it can be exported")
-    }
-}
-
-impl std::error::Error for LogOverflow {}
 
 /// The total size of all logs of one keyspace.
 #[derive(Debug, Default)]

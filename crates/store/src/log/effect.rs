@@ -10,8 +10,6 @@
 //! An effect is a result, not a command: applied to equal entries it gives equal entries at any time. Deadlines are
 //! Unix times.
 
-use std::fmt;
-
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::varint::{ByteReader, number_bytes, put_bytes, put_deadline, put_length};
 use crate::primitives::{Db, UnixMillis};
@@ -127,19 +125,12 @@ pub enum Effect<'a> {
 }
 
 /// The bytes are not valid effects, or belong to another slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("corrupt effect at byte {offset}")]
 pub struct CorruptEffects {
     /// Offset of the first bad effect.
     pub offset: usize,
 }
-
-impl fmt::Display for CorruptEffects {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "corrupt effect at byte {}", self.offset)
-    }
-}
-
-impl std::error::Error for CorruptEffects {}
 
 const PUT: u8 = 1;
 const PUT_EXPIRING: u8 = 2;

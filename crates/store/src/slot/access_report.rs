@@ -7,7 +7,7 @@ use crate::log::Effect;
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::Entries;
-use crate::table::tables::{index_of, parts_of};
+use crate::table::tables::parts_of;
 use crate::table::{bucket, prefetch};
 
 /// The most buckets that one call visits.
@@ -63,10 +63,7 @@ impl Entries<'_> {
             position += 1;
         }
         sweep.buckets += position - first;
-        sweep.next = match position < rows.buckets() {
-            true => Some(index_of(number, position)),
-            false => (number + 1 < self.tables.count()).then(|| index_of(number + 1, 0)),
-        };
+        sweep.next = self.tables.resume_at(number, position);
     }
 
     /// Continues a sweep for some hundred entries, and makes its effects the slot's next change record. Nothing else may change the

@@ -46,9 +46,7 @@ impl Entries<'_> {
         if from == DefragCursor::default() {
             old.metadata = self.metadata.reallocate_cold();
             if (1..=MOVED_BYTES_MAX as u64).contains(&bucket::allocated_bytes(self.tables.own)) {
-                let slot = self.slot;
-                let hash = self.hash;
-                let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
+                let rehash = |entry: &Entry| self.hash.of(self.slot, entry.db(), entry.key());
                 old.rows = bucket::reallocate(self.tables.own, rehash);
                 self.metadata.generation = self.metadata.generation.wrapping_add(1);
                 self.table_address.set(&self.tables);
@@ -72,10 +70,7 @@ impl Entries<'_> {
             }
             bucket += usize::from(position == 0);
         }
-        let next = match bucket < buckets {
-            true => Some(index_of(number, bucket)),
-            false => (number + 1 < self.tables.count()).then(|| index_of(number + 1, 0)),
-        };
+        let next = self.tables.resume_at(number, bucket);
         DefragStep { old, bytes, next: next.map(|bucket| DefragCursor { bucket, position }) }
     }
 }

@@ -241,9 +241,7 @@ impl Entries<'_> {
         };
         if is_changed && value.is_gone() {
             self.drop_emptied_partial(db, key);
-            let entry = self.take(index);
-            self.discard(entry);
-            self.shrink_if_sparse(index);
+            self.remove_at(index);
             return;
         }
         if let Some(entry) = self.tables.get_mut(index) {

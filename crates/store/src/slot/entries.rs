@@ -184,9 +184,7 @@ impl Entries<'_> {
         let Some(index) = self.live(now, db, key) else { return false };
         self.record(Effect::Delete { db, key });
         self.output.has_removed_key.set(self.has_sampled_key());
-        let entry = self.take(index);
-        self.discard(entry);
-        self.shrink_if_sparse(index);
+        self.remove_at(index);
         true
     }
 
@@ -417,9 +415,7 @@ impl Entries<'_> {
             self.discard(Some(old));
             return;
         }
-        let slot = self.slot;
-        let hash = self.hash;
-        let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
+        let rehash = |entry: &Entry| self.hash.of(self.slot, entry.db(), entry.key());
         if self.tables.insert(location.hash, entry, &mut self.metadata.generation, rehash) {
             self.table_address.set(&self.tables);
         }
@@ -455,23 +451,28 @@ impl Entries<'_> {
         Some(entry)
     }
 
+    /// Removes and discards the entry at `index`, and shrinks its table if that has become sparse. Records no effect.
+    #[inline]
+    pub(crate) fn remove_at(&mut self, index: usize) {
+        let entry = self.take(index);
+        self.discard(entry);
+        self.shrink_if_sparse(index);
+    }
+
     /// Shrinks the table of bucket `index` if it is almost empty after deletions. All bucket indices are invalid
     /// afterwards.
     pub(crate) fn shrink_if_sparse(&mut self, index: usize) {
-        let slot = self.slot;
-        let hash = self.hash;
-        let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
+        let rehash = |entry: &Entry| self.hash.of(self.slot, entry.db(), entry.key());
         let (number, _) = parts_of(index);
         if self.tables.shrink_if_sparse(number, &mut self.metadata.generation, rehash) {
             self.table_address.set(&self.tables);
         }
     }
 
-    /// Reserves room for `keys` more entries, if memory is available.
-    pub(crate) fn grow_for(&mut self, keys: usize) {
-        let slot = self.slot;
-        let hash = self.hash;
-        let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
+    /// Reserves room for `keys` entries in an empty slot, so that its table does not grow while they arrive. Reserves
+    /// only what memory allows.
+    pub fn reserve_keys(&mut self, keys: usize) {
+        let rehash = |entry: &Entry| self.hash.of(self.slot, entry.db(), entry.key());
         self.tables.grow_for(keys, &mut self.metadata.generation, rehash);
         self.table_address.set(&self.tables);
     }

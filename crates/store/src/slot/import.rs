@@ -13,11 +13,6 @@ use crate::value::{Collection, TypeVisitor};
 const VALUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 impl Entries<'_> {
-    /// Reserves room for `keys` entries in an empty slot, so that its table does not grow while they arrive.
-    pub fn reserve_keys(&mut self, keys: usize) {
-        self.grow_for(keys);
-    }
-
     /// Applies effects of another node, or from the disk. Returns their number. Deadlines stay as they are, and nothing expires:
     /// `now` is only the time of the access. The change record of a persistent slot and an export get the effects, and watchers do not
     /// notice them. Waits for the disk if a
@@ -144,9 +139,7 @@ impl Entries<'_> {
             }
             Effect::Delete { db, key } => {
                 if let Some(index) = self.find(db, key) {
-                    let entry = self.take(index);
-                    self.discard(entry);
-                    self.shrink_if_sparse(index);
+                    self.remove_at(index);
                 }
             }
             Effect::Expire { db, key, at } => {

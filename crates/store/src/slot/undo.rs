@@ -225,11 +225,7 @@ impl Entries<'_> {
         let patch = saved.patch.map(|patch| (key.to_vec(), patch));
         match (saved.value, location.bucket) {
             (SavedValue::Cloned, _) => self.set(location, saved.entry),
-            (SavedValue::Missing, Some(index)) => {
-                let written = self.take(index);
-                self.discard(written);
-                self.shrink_if_sparse(index);
-            }
+            (SavedValue::Missing, Some(index)) => self.remove_at(index),
             (SavedValue::Missing, None) | (SavedValue::InSlot, _) => {}
         }
         if let Some((key, patch)) = patch {

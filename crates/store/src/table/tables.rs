@@ -118,6 +118,15 @@ impl Tables<'_> {
         }
     }
 
+    /// Returns the index at which a walk through all tables goes on from `bucket` of table `number`: that bucket, or the first
+    /// one of the next table if the table ends before it. `None` after the last table.
+    pub(crate) fn resume_at(&self, number: usize, bucket: usize) -> Option<usize> {
+        match self.table(number).is_some_and(|table| bucket < table.rows.buckets()) {
+            true => Some(index_of(number, bucket)),
+            false => (number + 1 < self.count()).then(|| index_of(number + 1, 0)),
+        }
+    }
+
     /// Returns the table that holds the scan position `position`, and its number.
     pub(crate) fn at(&self, position: u64) -> (usize, TableRef<'_>) {
         table_at(self.own, self.directory.as_deref(), position)
