@@ -5,6 +5,7 @@ use std::fmt;
 use mlua::{Error, Lua, Value};
 
 use crate::engine::EngineState;
+use crate::to_lua::error_table;
 use crate::{interrupt, memory, sandbox};
 
 /// The name in Lua's registry of the value that [`RaisedError::Value`] stands for.
@@ -98,11 +99,7 @@ pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Res
     state.memory.count_error(lua, memory_bytes(error))?;
     match error.downcast_ref::<RaisedError>() {
         Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
-        Some(RaisedError::Reply(line)) => {
-            let table = lua.create_table_with_capacity(0, 1)?;
-            table.raw_set("err", lua.create_string(line)?)?;
-            Ok(Value::Table(table))
-        }
+        Some(RaisedError::Reply(line)) => error_table(lua, line),
         Some(RaisedError::Value) => take_value(lua),
         None => {
             if is_stack_exhausted(error) {

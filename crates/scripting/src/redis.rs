@@ -8,7 +8,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 use crate::arguments::{Arguments, until_nul};
 use crate::engine::EngineState;
 use crate::host::with_host;
-use crate::to_lua::{self, CommandReply};
+use crate::to_lua::{self, CommandReply, error_table};
 use crate::{LogLevel, Sha1, interrupt, memory, raise};
 
 /// The Redis version that scripts see and `INFO` reports.
@@ -177,13 +177,6 @@ fn read_request(
     Ok(Ok(()))
 }
 
-/// Returns the table that stands for an error reply.
-fn error_table(lua: &Lua, line: &[u8]) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(0, 1)?;
-    table.raw_set("err", lua.create_string(line)?)?;
-    Ok(Value::Table(table))
-}
-
 fn error_reply(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<Value> {
     let (1, Some(Value::String(text))) = (args.len(), args.front()) else {
         return error_table(lua, b"ERR wrong number or type of arguments");
@@ -205,9 +198,7 @@ fn status_reply(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<Va
     let (1, Some(text @ Value::String(_))) = (args.len(), args.front()) else {
         return error_table(lua, b"ERR wrong number or type of arguments");
     };
-    let table = lua.create_table_with_capacity(0, 1)?;
-    table.raw_set("ok", text)?;
-    Ok(Value::Table(table))
+    to_lua::tagged(lua, "ok", text.clone())
 }
 
 fn sha1hex(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<Value> {

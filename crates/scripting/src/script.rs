@@ -129,7 +129,11 @@ impl Script {
             true => parse_shebang(text)?,
             false => (ScriptFlags::default(), 0),
         };
-        Ok(Self {
+        Ok(Self::with_flags(text, body_start, flags))
+    }
+
+    fn with_flags(text: &[u8], body_start: usize, flags: ScriptFlags) -> Self {
+        Self {
             text: text.into(),
             function: None,
             refuses_changes: false,
@@ -139,23 +143,17 @@ impl Script {
             flags,
             on_trial: AtomicU32::new(0),
             load_debt: AtomicU32::new(0),
-        })
+        }
     }
 
     /// Returns the script that loads a library, whose Lua begins at `body_start`.
     pub(crate) fn of_library(code: &[u8], body_start: usize) -> Self {
         Self {
-            text: code.into(),
             function: Some("".into()),
             refuses_changes: !code
                 .split(|byte| *byte == b'\n')
                 .any(|line| line.trim_ascii() == STATELESS_COMMENT.as_bytes()),
-            uses_unpack: uses_unpack(code),
-            body_start,
-            sha1: Sha1::of(code),
-            flags: ScriptFlags::default(),
-            on_trial: AtomicU32::new(0),
-            load_debt: AtomicU32::new(0),
+            ..Self::with_flags(code, body_start, ScriptFlags::default())
         }
     }
 

@@ -49,8 +49,8 @@ impl<'r> ReplyParser<'r> {
         let line = self.line()?;
         let (&marker, line) = line.split_first().ok_or_else(malformed)?;
         let value = match marker {
-            b'+' => self.tagged("ok", self.string(line)?),
-            b'-' => self.tagged("err", self.string(line)?),
+            b'+' => tagged(self.lua, "ok", self.string(line)?),
+            b'-' => tagged(self.lua, "err", self.string(line)?),
             b':' => Ok(Value::Number(integer(line)? as f64)),
             b'$' => match self.bulk(line)? {
                 Some(bytes) => return Element::string(self.lua, bytes),
@@ -58,8 +58,8 @@ impl<'r> ReplyParser<'r> {
             },
             b'_' => Ok(Value::Nil),
             b'#' => Ok(Value::Boolean(line == b"t")),
-            b',' => self.tagged("double", Value::Number(double(line)?)),
-            b'(' => self.tagged("big_number", self.string(line)?),
+            b',' => tagged(self.lua, "double", Value::Number(double(line)?)),
+            b'(' => tagged(self.lua, "big_number", self.string(line)?),
             b'=' => self.verbatim(line),
             b'*' | b'>' | b'~' | b'%' if self.depth >= DEPTH_MAX => Err(malformed()),
             b'*' | b'>' | b'~' | b'%' => {
@@ -83,7 +83,7 @@ impl<'r> ReplyParser<'r> {
                 for _ in 0..len {
                     members.raw_set(self.value()?, true)?;
                 }
-                self.tagged("set", Value::Table(members))
+                tagged(self.lua, "set", Value::Table(members))
             }
             b'%' => {
                 let fields = self.lua.create_table()?;
@@ -91,7 +91,7 @@ impl<'r> ReplyParser<'r> {
                     let name = self.value()?;
                     fields.raw_set(name, self.value()?)?;
                 }
-                self.tagged("map", Value::Table(fields))
+                tagged(self.lua, "map", Value::Table(fields))
             }
             _ => self.array(len).map(Value::Table),
         }
@@ -112,14 +112,7 @@ impl<'r> ReplyParser<'r> {
         let parts = self.lua.create_table_with_capacity(0, 2)?;
         parts.raw_set("string", self.string(text)?)?;
         parts.raw_set("format", self.string(&format[..3])?)?;
-        self.tagged("verbatim_string", Value::Table(parts))
-    }
-
-    /// Makes a table with one field, whose name is the type of the reply.
-    fn tagged(&self, tag: &str, value: Value) -> mlua::Result<Value> {
-        let table = self.lua.create_table_with_capacity(0, 1)?;
-        table.raw_set(tag, value)?;
-        Ok(Value::Table(table))
+        tagged(self.lua, "verbatim_string", Value::Table(parts))
     }
 
     fn string(&self, bytes: &[u8]) -> mlua::Result<Value> {
@@ -154,4 +147,16 @@ fn double(line: &[u8]) -> mlua::Result<f64> {
 
 fn malformed() -> mlua::Error {
     mlua::Error::runtime("the command's reply cannot be read")
+}
+
+/// Returns a table with the one field `tag`, which is how Lua sees a reply such as a status or an error.
+pub(crate) fn tagged(lua: &Lua, tag: &str, value: Value) -> mlua::Result<Value> {
+    let table = lua.create_table_with_capacity(0, 1)?;
+    table.raw_set(tag, value)?;
+    Ok(Value::Table(table))
+}
+
+/// Returns the table that stands for an error reply with this line.
+pub(crate) fn error_table(lua: &Lua, line: &[u8]) -> mlua::Result<Value> {
+    tagged(lua, "err", Value::String(lua.create_string(line)?))
 }
