@@ -314,7 +314,8 @@ pub enum AbortCause {
 
 /// A message from a DataNode to the NameNode.
 #[allow(clippy::large_enum_variant, reason = "few messages are there at a time")]
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum ToNameNode {
     /// `REGISTER`: opens the link.
     Register(Registration),
@@ -385,7 +386,8 @@ pub enum ToNameNode {
 }
 
 /// A message from the NameNode to a DataNode.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum ToNode {
     /// `WELCOME`: the registration is accepted.
     Welcome {
@@ -410,21 +412,27 @@ pub enum ToNode {
     /// `CONFIG`: a new configuration.
     Config(Config),
     /// `MOVE`: export these slots to the target, then request the commit.
+    #[serde(rename = "MOVE")]
     Migrate(MigrationOrder),
     /// `GRANT`: answer to a heartbeat, which renews the node's [lease](crate::node_lease).
     Grant {
         /// The number of the heartbeat; 0 in a keepalive of a NameNode that waits for its disk.
         sequence: u64,
         /// Why clients should use another node: this one cannot serve, or is demoted.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
         problem: Option<HealthProblem>,
         /// The members to which the node should try to connect, because some node has a broken connection with them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         suspects: Vec<NodeId>,
         /// The members to which no client should be sent, because they have failed, cannot serve or are still loading.
         /// The list is empty for a node without a Sentinel port, until the cluster has had a Sentinel client.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         unavailable: Vec<NodeId>,
         /// The unsharded database that the node's `-OOM` errors advise to shard, because other nodes have room for it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
         database_to_shard: Option<u8>,
         /// The silent members whose [leases](crate::node_lease) the node must not renew, because they are about to lose slots.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         fenced: Vec<NodeRef>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.
@@ -435,6 +443,7 @@ pub enum ToNode {
         stay: bool,
         /// Approximate number of bytes of its keys that will be evicted, because the other members have no room for
         /// them.
+        #[serde(default)]
         evicts_bytes: u64,
     },
     /// `CHANGED`: answer to CHANGE, after the configuration that contains the change.
@@ -445,6 +454,7 @@ pub enum ToNode {
         refused: Option<String>,
     },
     /// `LIST_RESTORED`: asks which copies from disk the node still has as it has reported them; answered by `RESTORED_COPIES`.
+    #[serde(with = "wire::empty_body")]
     ListRestored,
     /// `DISCARD`: other nodes serve these slots, so the node's copies from disk are of no use.
     Discard {
@@ -452,6 +462,7 @@ pub enum ToNode {
         slots: SlotSet,
     },
     /// `DRAINED`: the node has no slots any more, and every other member knows it. It may stop. This also ends a handover.
+    #[serde(with = "wire::empty_body")]
     Drained,
 }
 

@@ -1,9 +1,14 @@
 //! Every message is decoded as it was encoded; anything else is refused with a reason.
 
-use annulet_ring::{Epoch, FailureDomain, Incarnation, NodeId, Slot};
+use std::collections::BTreeMap;
+
+use annulet_ring::{Epoch, FailureDomain, Generation, Incarnation, NodeId, NodeRef, Slot, SlotSet};
 use serde_json::Value;
 
-use super::super::{Addresses, MemberInfo, MemberState, MemberUpdate, Registration, SlotsConfig};
+use super::super::{
+    AbortCause, Addresses, AttemptId, Load, MemberInfo, MemberState, MemberUpdate, Refusal,
+    Registration, SlotsAtEpoch, SlotsConfig,
+};
 use super::*;
 use crate::message::{ImportRoom, MigrationKind, MigrationOrder};
 use crate::policy::{ClusterPolicy, ReplicationMode};
