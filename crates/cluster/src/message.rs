@@ -467,21 +467,14 @@ pub enum ToNode {
 }
 
 /// A message that cannot be understood.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("malformed control message {verb:?}: {reason}")]
 pub struct MalformedMessage {
     /// The received verb, shortened.
     pub verb: String,
     /// What is wrong with the message.
     pub reason: String,
 }
-
-impl fmt::Display for MalformedMessage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed control message {:?}: {}", self.verb, self.reason)
-    }
-}
-
-impl std::error::Error for MalformedMessage {}
 
 mod address;
 mod compression_stats;

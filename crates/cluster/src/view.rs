@@ -4,7 +4,6 @@
 //! lock. Its epochs never fall (I3).
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap, SlotSet};
@@ -48,9 +47,10 @@ pub struct View {
 }
 
 /// A configuration that cannot be applied to a view.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewUpdateError {
     /// The configuration follows a version that this view has not reached; a complete configuration is needed.
+    #[error("it continues version {needs}, and this node is at {have}")]
     Gap {
         /// The version of this view.
         have: u64,
@@ -59,6 +59,9 @@ pub enum ViewUpdateError {
     },
     /// The NameNode that sent the configuration started before the one that this view follows (restored from a stale
     /// store, or a twin).
+    #[error(
+        "it comes from NameNode generation {got}, and this node follows {have}; was the NameNode's store restored from a backup?"
+    )]
     OldGeneration {
         /// The generation this view follows.
         have: Generation,
@@ -66,35 +69,14 @@ pub enum ViewUpdateError {
         got: Generation,
     },
     /// Another NameNode of the same generation sent it: one of the two started from a copy of the other's store.
+    #[error(
+        "it comes from another NameNode of generation {generation} than the one this node follows; do two run on copies of one store?"
+    )]
     DuplicateGeneration {
         /// The generation of both.
         generation: Generation,
     },
 }
-
-impl fmt::Display for ViewUpdateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Gap { have, needs } => {
-                write!(f, "it continues version {needs}, and this node is at {have}")
-            }
-            Self::OldGeneration { have, got } => {
-                write!(
-                    f,
-                    "it comes from NameNode generation {got}, and this node follows {have}; was the NameNode's store restored from a backup?"
-                )
-            }
-            Self::DuplicateGeneration { generation } => {
-                write!(
-                    f,
-                    "it comes from another NameNode of generation {generation} than the one this node follows; do two run on copies of one store?"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for ViewUpdateError {}
 
 impl Default for View {
     fn default() -> Self {

@@ -3,7 +3,7 @@
 //! The control link (DataNode and NameNode) and the node link (DataNode and DataNode) speak RESP requests in both
 //! directions, so that one parser serves them and `redis-cli` can read along.
 
-use std::{fmt, io};
+use std::io;
 
 use annulet_resp::{Args, Limits, Progress, ProtocolError, RequestParser, write_request};
 use bytes::{Buf, BytesMut};
@@ -17,29 +17,14 @@ const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// The error when no further frame can be read from a connection.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The connection broke.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// The peer sent invalid data, or a frame beyond the limits.
+    #[error("{0}")]
     Protocol(ProtocolError),
-}
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => write!(f, "{error}"),
-            Self::Protocol(error) => write!(f, "{error}"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}
-
-impl From<io::Error> for FrameError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
 }
 
 /// The reading half of a connection, frame by frame.

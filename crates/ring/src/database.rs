@@ -41,16 +41,9 @@ impl Slot {
 pub struct ShardedDatabases(u16);
 
 /// The error for a text that names no [`ShardedDatabases`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("expected all, none, or database numbers from 0 to 15 with commas, as in 0,2")]
 pub struct ParseDatabasesError;
-
-impl fmt::Display for ParseDatabasesError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("expected all, none, or database numbers from 0 to 15 with commas, as in 0,2")
-    }
-}
-
-impl std::error::Error for ParseDatabasesError {}
 
 impl ShardedDatabases {
     /// Every database is sharded.

@@ -1,6 +1,6 @@
 //! The rule for names, such as node ids, zones and hosts. A valid name is plain text in a terminal, a log and a metric's label.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 
 /// The longest name. One byte can carry the length.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
@@ -37,22 +37,13 @@ pub(crate) fn escape_name(text: &str) -> String {
 }
 
 /// The error for a text that is not a valid name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{text:?} cannot be a name; a name is 1 to {NAME_BYTES_MAX} visible ASCII characters without spaces, commas and quotes"
+)]
 pub struct InvalidName {
     text: String,
 }
-
-impl fmt::Display for InvalidName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} cannot be a name; a name is 1 to {NAME_BYTES_MAX} visible ASCII characters without spaces, commas and quotes",
-            self.text
-        )
-    }
-}
-
-impl std::error::Error for InvalidName {}
 
 #[cfg(test)]
 mod tests {

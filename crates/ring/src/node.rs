@@ -101,34 +101,18 @@ impl fmt::Display for NodeRef {
 }
 
 /// The error for a text that is not a valid node id.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{text:?} cannot be the id of a node; an id is 1 to {NAME_BYTES_MAX} visible ASCII characters without spaces, commas and quotes"
+)]
 pub struct InvalidNodeId {
     text: String,
 }
 
-impl fmt::Display for InvalidNodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} cannot be the id of a node; an id is 1 to {NAME_BYTES_MAX} visible ASCII characters without spaces, commas and quotes",
-            self.text
-        )
-    }
-}
-
-impl std::error::Error for InvalidNodeId {}
-
 /// The error for a text that is not 32 hex digits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an incarnation is 32 hex digits")]
 pub struct InvalidIncarnation;
-
-impl fmt::Display for InvalidIncarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an incarnation is 32 hex digits")
-    }
-}
-
-impl std::error::Error for InvalidIncarnation {}
 
 #[cfg(test)]
 mod tests {

@@ -136,16 +136,9 @@ impl TryFrom<u16> for Slot {
 }
 
 /// The error for a number that is not below 16384.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("slot {} is out of range; slots are 0 to {}", .0, Slot::LAST)]
 pub struct InvalidSlot(pub u16);
-
-impl fmt::Display for InvalidSlot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "slot {} is out of range; slots are 0 to {}", self.0, Slot::LAST)
-    }
-}
-
-impl std::error::Error for InvalidSlot {}
 
 #[cfg(test)]
 mod tests {

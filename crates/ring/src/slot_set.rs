@@ -228,23 +228,14 @@ impl FromStr for SlotSet {
 serde_as_text!(SlotRange, SlotSet);
 
 /// The error for a text that is not a set of slots.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "\"{part}\" is neither a slot nor a range of slots; expected something like \"0-99,105\" with slots 0 to {}",
+    Slot::LAST
+)]
 pub struct InvalidSlotSet {
     part: String,
 }
-
-impl fmt::Display for InvalidSlotSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "\"{}\" is neither a slot nor a range of slots; expected something like \"0-99,105\" with slots 0 to {}",
-            self.part,
-            Slot::LAST
-        )
-    }
-}
-
-impl std::error::Error for InvalidSlotSet {}
 
 #[cfg(test)]
 mod tests;

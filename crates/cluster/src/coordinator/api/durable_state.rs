@@ -1,7 +1,6 @@
 //! The durable state of the NameNode, and the decisions that change it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
 use serde::{Deserialize, Serialize};
@@ -220,7 +219,10 @@ pub enum Decision {
 }
 
 /// The error for a decision that does not fit the stored state: another process has written to the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "slot {slot} is stored at epoch {found}, not {expected}; does another NameNode use the same store?"
+)]
 pub struct EpochConflict {
     /// The slot.
     pub slot: Slot,
@@ -229,18 +231,6 @@ pub struct EpochConflict {
     /// The stored epoch.
     pub found: Epoch,
 }
-
-impl fmt::Display for EpochConflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { slot, expected, found } = self;
-        write!(
-            f,
-            "slot {slot} is stored at epoch {found}, not {expected}; does another NameNode use the same store?"
-        )
-    }
-}
-
-impl std::error::Error for EpochConflict {}
 
 /// The whole stored state. A [`crate::coordinator::Coordinator`] is created from it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
