@@ -31,6 +31,12 @@ impl<T: Clone> SlotMap<T> {
     }
 }
 
+impl<T: Clone + Default> Default for SlotMap<T> {
+    fn default() -> SlotMap<T> {
+        SlotMap::filled(T::default())
+    }
+}
+
 impl<T> Index<Slot> for SlotMap<T> {
     type Output = T;
 

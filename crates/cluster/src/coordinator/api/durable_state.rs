@@ -233,7 +233,9 @@ pub struct EpochConflict {
 }
 
 /// The whole stored state. A [`crate::coordinator::Coordinator`] is created from it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+///
+/// The default is the state of a new store: no identity, no member, slots without owners.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct DurableState {
     /// The cluster.
     pub cluster_id: ClusterId,
@@ -265,29 +267,6 @@ pub struct DurableState {
     pub settings: Settings,
     /// The nodes that have failed or stopped recently, with the slots that they had.
     pub absences: BTreeMap<NodeId, Absence>,
-}
-
-impl Default for DurableState {
-    /// Returns the state of a new store: no identity, no member, slots without owners.
-    fn default() -> Self {
-        Self {
-            cluster_id: ClusterId::new(),
-            hash_seed: 0,
-            generation: Generation::default(),
-            version: 0,
-            epoch_floor: Epoch::default(),
-            members_rank: TopologyRank::default(),
-            store_state: StoreState::default(),
-            is_established: false,
-            timelines: TimelineHistory::default(),
-            ring: Ring::new(),
-            members: BTreeMap::new(),
-            departed: VecDeque::new(),
-            slots: SlotMap::filled(SlotRecord::default()),
-            settings: Settings::default(),
-            absences: BTreeMap::new(),
-        }
-    }
 }
 
 impl DurableState {
