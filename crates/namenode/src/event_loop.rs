@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::coordinator::{
-    AdminError, AdminReply, Coordinator, Decision, Effect, Event, LinkId, PROBE_TIMEOUT_MS,
-    ProbeId, ProbeOutcome, RebalancePlan, RequestId, Status,
+    AdminReply, Coordinator, Decision, Effect, Event, LinkId, PROBE_TIMEOUT_MS, ProbeId,
+    ProbeOutcome, RequestId,
 };
 use annulet_cluster::message::{Registration, ToNode};
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_cluster::sharding::{ModeSwitch, SwitchSummary};
 use annulet_net::tls::TlsContext;
 use annulet_net::{Backoff, FrameReader, FrameWriter, LogRateLimiter, Stream, clock, task};
 use annulet_resp::{Limits, write_request};
@@ -46,25 +45,8 @@ pub(crate) enum LoopInput {
     Open { link: LinkId, registration: Registration, outgoing: mpsc::Sender<Bytes> },
     /// An event for the coordinator.
     Event(Event),
-    /// Remove a failed node permanently.
-    Forget { id: NodeId, answer: oneshot::Sender<Result<usize, AdminError>> },
-    /// Discard the stored users.
-    ResetUsers { answer: oneshot::Sender<Result<(), AdminError>> },
-    /// Shard or unshard a database.
-    SwitchMode {
-        switch: ModeSwitch,
-        answer: oneshot::Sender<Result<Option<SwitchSummary>, AdminError>>,
-    },
-    /// Drain a node.
-    Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), AdminError>> },
-    /// Computes a new plan, or with `dry_run` only what it would move.
-    Rebalance {
-        weights: BTreeMap<NodeId, u32>,
-        dry_run: bool,
-        answer: oneshot::Sender<Result<RebalancePlan, AdminError>>,
-    },
-    /// Asks whether the cluster is settled.
-    Status { answer: oneshot::Sender<Status> },
+    /// An administrator's request. `request` is the number in `event`, by which the coordinator's reply is routed to `answer`.
+    Request { request: RequestId, event: Event, answer: oneshot::Sender<AdminReply> },
     /// Asks for a document about the present state.
     StateQuery { what: StateQuery, answer: oneshot::Sender<Bytes> },
 }
@@ -82,17 +64,6 @@ pub(crate) enum StateQuery {
     Overview,
     /// How far the switch of a database's mode has come.
     Switch,
-}
-
-/// The channel for the reply to an administrator's request.
-#[derive(Debug)]
-enum ReplySender {
-    Drain(oneshot::Sender<Result<(), AdminError>>),
-    Forget(oneshot::Sender<Result<usize, AdminError>>),
-    ResetUsers(oneshot::Sender<Result<(), AdminError>>),
-    SwitchMode(oneshot::Sender<Result<Option<SwitchSummary>, AdminError>>),
-    Rebalance(oneshot::Sender<Result<RebalancePlan, AdminError>>),
-    Status(oneshot::Sender<Status>),
 }
 
 /// The coordinator with its store and its links.
@@ -140,8 +111,7 @@ pub(crate) struct EffectDispatcher {
     links: BTreeMap<LinkId, mpsc::Sender<Bytes>>,
     /// Links whose queue was full; the event loop has to be told.
     overrun: Vec<LinkId>,
-    reply_senders: BTreeMap<RequestId, ReplySender>,
-    requests: u64,
+    reply_senders: BTreeMap<RequestId, oneshot::Sender<AdminReply>>,
 }
 
 impl EffectDispatcher {
@@ -159,15 +129,7 @@ impl EffectDispatcher {
             links: BTreeMap::new(),
             overrun: Vec::new(),
             reply_senders: BTreeMap::new(),
-            requests: 0,
         }
-    }
-
-    fn ask(&mut self, reply_sender: ReplySender) -> RequestId {
-        self.requests += 1;
-        let request = RequestId(self.requests);
-        self.reply_senders.insert(request, reply_sender);
-        request
     }
 
     fn send(&mut self, link: LinkId, frame: Bytes) {
@@ -186,27 +148,10 @@ impl EffectDispatcher {
     }
 
     fn answer(&mut self, request: RequestId, answer: AdminReply) {
-        // Sending fails only if the client has gone away.
-        match (self.reply_senders.remove(&request), answer) {
-            (Some(ReplySender::Drain(reply_sender)), AdminReply::Drain(result))
-            | (Some(ReplySender::ResetUsers(reply_sender)), AdminReply::ResetUsers(result)) => {
-                drop(reply_sender.send(result))
-            }
-            (Some(ReplySender::Forget(reply_sender)), AdminReply::Forget(result)) => {
-                drop(reply_sender.send(result))
-            }
-            (Some(ReplySender::SwitchMode(reply_sender)), AdminReply::SwitchMode(result)) => {
-                drop(reply_sender.send(result))
-            }
-            (Some(ReplySender::Rebalance(reply_sender)), AdminReply::Rebalance(result)) => {
-                drop(reply_sender.send(result))
-            }
-            (Some(ReplySender::Status(reply_sender)), AdminReply::Status(status)) => {
-                drop(reply_sender.send(status))
-            }
-            (reply_sender, answer) => {
-                tracing::error!(?reply_sender, ?answer, "unexpected response")
-            }
+        match self.reply_senders.remove(&request) {
+            // Sending fails only if the client has gone away.
+            Some(reply_sender) => drop(reply_sender.send(answer)),
+            None => tracing::error!(?answer, "unexpected response"),
         }
     }
 
@@ -313,27 +258,9 @@ impl EventLoop {
                     }
                     event
                 }
-                LoopInput::Drain { id, stay, answer } => Event::Drain {
-                    request: self.dispatcher.ask(ReplySender::Drain(answer)),
-                    id,
-                    stay,
-                },
-                LoopInput::Forget { id, answer } => {
-                    Event::Forget { request: self.dispatcher.ask(ReplySender::Forget(answer)), id }
-                }
-                LoopInput::ResetUsers { answer } => Event::ResetUsers {
-                    request: self.dispatcher.ask(ReplySender::ResetUsers(answer)),
-                },
-                LoopInput::SwitchMode { switch, answer } => {
-                    let request = self.dispatcher.ask(ReplySender::SwitchMode(answer));
-                    Event::SwitchMode { request, switch }
-                }
-                LoopInput::Rebalance { weights, dry_run, answer } => {
-                    let request = self.dispatcher.ask(ReplySender::Rebalance(answer));
-                    Event::Rebalance { request, weights, dry_run }
-                }
-                LoopInput::Status { answer } => {
-                    Event::Status { request: self.dispatcher.ask(ReplySender::Status(answer)) }
+                LoopInput::Request { request, event, answer } => {
+                    self.dispatcher.reply_senders.insert(request, answer);
+                    event
                 }
                 LoopInput::StateQuery { what, answer } => {
                     reads.push((what, answer));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use annulet_cluster::coordinator::{LinkId, Options};
+use annulet_cluster::coordinator::{LinkId, Options, RequestId};
 use annulet_net::secret::Secret;
 use annulet_net::tcp::{ReservedPort, TcpListener, TcpStream};
 use annulet_net::tls::{TlsAcceptor, TlsContext};
@@ -64,6 +64,7 @@ pub(crate) struct ServerState {
     pub(crate) auth_timeout: Duration,
     pub(crate) started_ms: u64,
     links: AtomicU64,
+    requests: AtomicU64,
     sessions: AtomicU64,
     /// Connections that have not authenticated or, if they need not, have not sent a request.
     unauthenticated: ConnectionLimiter,
@@ -119,6 +120,10 @@ impl ServerState {
 
     pub(crate) fn next_link(&self) -> LinkId {
         LinkId(self.links.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    pub(crate) fn next_request(&self) -> RequestId {
+        RequestId(self.requests.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     pub(crate) fn next_session(&self) -> u64 {
@@ -238,6 +243,7 @@ impl NameNode {
             auth_timeout: Duration::from_millis(config.auth_timeout_ms),
             started_ms: clock::boot_millis(),
             links: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
             sessions: AtomicU64::new(0),
             unauthenticated: ConnectionLimiter::new(unauthenticated_max),
             authenticated: AtomicUsize::new(0),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::coordinator::{AdminError, NameNodeLocation};
+use annulet_cluster::coordinator::{AdminReply, Event, NameNodeLocation, RequestId};
 use annulet_cluster::message::{Refusal, Registration, ToNode};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_net::tcp::TcpStream;
@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 use crate::command::{CHANNEL, Command};
 use crate::event_loop::{LoopInput, StateQuery};
 use crate::info::MetricsSnapshot;
-use crate::publisher::{TopologyPublisher, WATCHER_CHANGES_MAX};
+use crate::publisher::{TopologyPublisher, WATCHER_CHANGES_MAX, json};
 use crate::server::ServerState;
 use crate::watcher::TopologyWatcher;
 use crate::{control_link, info};
@@ -348,24 +348,18 @@ impl Session {
             Command::Overview => self.read(StateQuery::Overview).await,
             Command::Access => {
                 let Some(leader) = self.shared.leader() else { return SessionAction::Close };
-                self.reply().bulk(&crate::publisher::json(&leader.publisher.access()));
+                self.reply().bulk(&json(&leader.publisher.access()));
             }
             Command::Ring => self.read(StateQuery::Ring).await,
-            Command::Status => self.status().await,
+            Command::Status => self.decide(|request| Event::Status { request }).await,
             Command::Rebalance { weights, dry_run } => {
-                let input = |answer| LoopInput::Rebalance { weights, dry_run, answer };
-                self.decide(input, |reply, it| reply.bulk(&crate::publisher::json(&it))).await
+                self.decide(|request| Event::Rebalance { request, weights, dry_run }).await
             }
             Command::Drain { id, stay } => {
-                self.decide(|answer| LoopInput::Drain { id, stay, answer }, |it, ()| it.ok()).await
+                self.decide(|request| Event::Drain { request, id, stay }).await
             }
-            Command::Forget { id } => {
-                let input = |answer| LoopInput::Forget { id, answer };
-                self.decide(input, |reply, lost_slots| reply.integer(lost_slots as i64)).await
-            }
-            Command::ResetUsers => {
-                self.decide(|answer| LoopInput::ResetUsers { answer }, |it, ()| it.ok()).await
-            }
+            Command::Forget { id } => self.decide(|request| Event::Forget { request, id }).await,
+            Command::ResetUsers => self.decide(|request| Event::ResetUsers { request }).await,
             Command::SwitchMode(switch) => return SessionAction::SwitchMode(switch),
             Command::SwitchProgress => self.read(StateQuery::Switch).await,
             Command::CancelSwitch(db) => self.cancel_switch(db).await,
@@ -391,17 +385,34 @@ impl Session {
         SessionAction::Continue
     }
 
-    /// Has the coordinator decide about an administrator's request. `write` writes the reply unless the request is refused.
-    async fn decide<T>(
-        &mut self,
-        input: impl FnOnce(oneshot::Sender<Result<T, AdminError>>) -> LoopInput,
-        write: impl FnOnce(&mut Reply<'_>, T),
-    ) {
+    /// Has the coordinator decide about an administrator's request, and writes the reply.
+    async fn decide(&mut self, event: impl FnOnce(RequestId) -> Event) {
         let (answer, decided) = oneshot::channel();
-        match self.shared.ask(input(answer), decided).await {
-            Ok(Ok(outcome)) => write(&mut self.reply(), outcome),
-            Ok(Err(it)) => self.reply().error(&Error::Other(format!("{} {it}", it.code()))),
+        let request = self.shared.next_request();
+        let input = LoopInput::Request { request, event: event(request), answer };
+        match self.shared.ask(input, decided).await {
+            Ok(answer) => self.write_admin_reply(answer),
             Err(error) => self.reply().error(&error),
+        }
+    }
+
+    fn write_admin_reply(&mut self, answer: AdminReply) {
+        let written = match answer {
+            AdminReply::Drain(result) | AdminReply::ResetUsers(result) => {
+                result.map(|()| self.reply().ok())
+            }
+            AdminReply::Forget(lost_slots) => lost_slots.map(|it| self.reply().integer(it as i64)),
+            AdminReply::SwitchMode(summary) => {
+                summary.map(|it| self.reply().integer(it.map_or(-1, |it| it.keys as i64)))
+            }
+            AdminReply::Rebalance(plan) => plan.map(|it| self.reply().bulk(&json(&it))),
+            AdminReply::Status(mut status) => {
+                status.namenodes = self.shared.election().unwrap_or_default().namenodes;
+                return self.reply().bulk(&json(&status));
+            }
+        };
+        if let Err(error) = written {
+            self.reply().error(&Error::Other(format!("{} {error}", error.code())));
         }
     }
 
@@ -526,18 +537,6 @@ impl Session {
         let (answer, document) = oneshot::channel();
         match self.shared.ask(LoopInput::StateQuery { what, answer }, document).await {
             Ok(document) => self.reply().bulk(&document),
-            Err(error) => self.reply().error(&error),
-        }
-    }
-
-    async fn status(&mut self) {
-        let (answer, status) = oneshot::channel();
-        match self.shared.ask(LoopInput::Status { answer }, status).await {
-            Ok(mut status) => {
-                status.namenodes = self.shared.election().unwrap_or_default().namenodes;
-                let document = crate::publisher::json(&status);
-                self.reply().bulk(&document);
-            }
             Err(error) => self.reply().error(&error),
         }
     }

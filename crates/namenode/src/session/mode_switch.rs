@@ -1,6 +1,6 @@
 //! The commands that begin and cancel the switch of a database's mode.
 
-use annulet_cluster::coordinator::Event;
+use annulet_cluster::coordinator::{AdminReply, Event};
 use annulet_cluster::sharding::{ModeSwitch, SwitchKind};
 use annulet_resp::Error;
 use tokio::sync::oneshot;
@@ -14,21 +14,23 @@ impl Session {
     /// takes long. The switch is cancelled if `input` ends first, as it does when the client is killed. Returns whether the session goes on.
     pub(super) async fn switch_mode(&mut self, switch: ModeSwitch, input: impl Future) -> bool {
         let (answer, decided) = oneshot::channel();
+        let request = self.shared.next_request();
+        let event = Event::SwitchMode { request, switch };
         // If the input is not delivered, `decided` fails too.
-        self.send(LoopInput::SwitchMode { switch, answer }).await;
+        self.send(LoopInput::Request { request, event, answer }).await;
         let decided = tokio::select! {
             biased;
             decided = decided => Some(decided),
             _ = input => None,
         };
-        let mut reply = self.reply();
         match decided {
-            Some(Ok(Ok(summary))) if switch.kind == SwitchKind::DryRun => {
-                reply.bulk(&json(&summary))
+            Some(Ok(AdminReply::SwitchMode(Ok(summary)))) if switch.kind == SwitchKind::DryRun => {
+                self.reply().bulk(&json(&summary))
             }
-            Some(Ok(Ok(summary))) => reply.integer(summary.map_or(-1, |it| it.keys as i64)),
-            Some(Ok(Err(it))) => reply.error(&Error::Other(format!("{} {it}", it.code()))),
-            Some(Err(_)) => reply.error(&Error::Other("ERR the NameNode is shutting down".into())),
+            Some(Ok(answer)) => self.write_admin_reply(answer),
+            Some(Err(_)) => {
+                self.reply().error(&Error::Other("ERR the NameNode is shutting down".into()))
+            }
             None => {
                 self.send(LoopInput::Event(Event::CancelSwitch { db: switch.db })).await;
                 return false;
