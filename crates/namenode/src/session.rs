@@ -257,41 +257,7 @@ impl Session {
     }
 
     async fn answer(&mut self, command: Result<Command, Error>) -> SessionAction {
-        match command {
-            // Before authentication, since that is how callers find the leader.
-            Ok(command) if command.needs_leader() && self.shared.leader().is_none() => {
-                let error = self.shared.not_leader_error();
-                self.reply().error(&error);
-                SessionAction::Continue
-            }
-            Ok(command) if !self.is_authenticated() && !command.is_allowed_before_auth() => {
-                self.reply().error(&Error::NoAuth);
-                SessionAction::Continue
-            }
-            Ok(command) if self.watching_user.is_some() && !command.is_allowed_for_watchers() => {
-                let text = format!(
-                    "NOPERM '{}' needs the cluster secret; a user may only watch the topology",
-                    command.name()
-                );
-                self.reply().error(&Error::Other(text));
-                SessionAction::Continue
-            }
-            Ok(command)
-                if self.is_anonymous
-                    && !command.is_read_only()
-                    && !command.is_allowed_before_auth() =>
-            {
-                let text = format!(
-                    "NOAUTH '{}' needs the cluster secret; send AUTH with the content of ~/.annulet/secret of the user who runs the NameNode",
-                    command.name()
-                );
-                self.reply().error(&Error::Other(text));
-                SessionAction::Continue
-            }
-            Ok(command) if self.is_held_back(&command) => {
-                self.reply().error(&Error::SubscribedContext { command: command.name() });
-                SessionAction::Continue
-            }
+        match command.and_then(|it| self.check_allowed(&it).map(|()| it)) {
             Ok(command) => self.execute(command).await,
             Err(error) => {
                 self.reply().error(&error);
@@ -300,10 +266,32 @@ impl Session {
         }
     }
 
-    fn is_held_back(&self, command: &Command) -> bool {
-        self.watcher.is_some()
-            && self.version == Version::Resp2
-            && !command.is_allowed_while_subscribed()
+    /// Returns the error reply if this connection may not run the command now.
+    fn check_allowed(&self, command: &Command) -> Result<(), Error> {
+        let name = command.name();
+        // Before authentication, since that is how callers find the leader.
+        if command.needs_leader() && self.shared.leader().is_none() {
+            Err(self.shared.not_leader_error())
+        } else if !self.is_authenticated() && !command.is_allowed_before_auth() {
+            Err(Error::NoAuth)
+        } else if self.watching_user.is_some() && !command.is_allowed_for_watchers() {
+            Err(Error::Other(format!(
+                "NOPERM '{name}' needs the cluster secret; a user may only watch the topology"
+            )))
+        } else if self.is_anonymous && !command.is_read_only() && !command.is_allowed_before_auth()
+        {
+            Err(Error::Other(format!(
+                "NOAUTH '{name}' needs the cluster secret; send AUTH with the content of ~/.annulet/secret of the user who runs the NameNode"
+            )))
+        } else if self.is_resp2_subscriber() && !command.is_allowed_while_subscribed() {
+            Err(Error::SubscribedContext { command: name })
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_resp2_subscriber(&self) -> bool {
+        self.watcher.is_some() && self.version == Version::Resp2
     }
 
     async fn execute(&mut self, command: Command) -> SessionAction {
@@ -422,7 +410,7 @@ impl Session {
     }
 
     fn pong(&mut self, message: Option<&[u8]>) {
-        let subscribed = self.watcher.is_some() && self.version == Version::Resp2;
+        let subscribed = self.is_resp2_subscriber();
         let mut reply = self.reply();
         match message {
             // RESP2 clients with subscriptions expect a message as the reply.
