@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
@@ -74,13 +75,13 @@ annulet_net::settings! {
         /// How often each DataNode sends a heartbeat to the NameNode, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
         /// If the NameNode hears nothing from a DataNode for this number of milliseconds, it treats that node as failed.
-        cluster_node_timeout: u64 = ClusterPolicy::default().node_timeout_ms, node_timeout;
+        cluster_node_timeout: u64 = ClusterPolicy::default().node_timeout_ms, milliseconds(NODE_TIMEOUTS_MS);
         /// How many milliseconds the cluster waits for a crashed or stopped DataNode to return. After that time, the other nodes recreate
         /// the missing replicas, even if they must evict keys to make room.
-        replica_rebuild_delay: u64 = ClusterPolicy::default().rebuild_delay_ms, rebuild_delay;
+        replica_rebuild_delay: u64 = ClusterPolicy::default().rebuild_delay_ms, milliseconds(REBUILD_DELAYS_MS);
         /// How often the NameNode checks whether it should move busy slots away from an overloaded DataNode, in milliseconds. 0 turns
         /// this load balancing off.
-        load_rebalance_interval: u64 = ClusterPolicy::default().load_rebalance_interval_ms, rebalance_interval;
+        load_rebalance_interval: u64 = ClusterPolicy::default().load_rebalance_interval_ms, milliseconds(LOAD_REBALANCE_INTERVALS_MS);
         /// The number of extra copies of each key, which are kept on other DataNodes.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// With "sync", a reply waits until the replicas have the write. With "async" it does not wait, so a failover may lose the
@@ -276,17 +277,9 @@ fn single_address(text: &str) -> Result<String, ValueError> {
     address.ok_or(ValueError::Malformed("expected HOST:PORT"))
 }
 
-fn node_timeout(text: &str) -> Result<u64, ValueError> {
-    let (min, max) = NODE_TIMEOUTS_MS.into_inner();
-    integer::<u64>(min.cast_signed()..=max.cast_signed())(text)
-}
-
-fn rebuild_delay(text: &str) -> Result<u64, ValueError> {
-    integer::<u64>(0..=REBUILD_DELAYS_MS.end().cast_signed())(text)
-}
-
-fn rebalance_interval(text: &str) -> Result<u64, ValueError> {
-    integer::<u64>(0..=LOAD_REBALANCE_INTERVALS_MS.end().cast_signed())(text)
+/// Returns a parser for a time in this range of the cluster's policy.
+fn milliseconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, ValueError> {
+    integer(range.start().cast_signed()..=range.end().cast_signed())
 }
 
 fn databases(text: &str) -> Result<String, ParseDatabasesError> {

@@ -10,9 +10,7 @@ use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::coordinator::{
     FaultTolerance, HealthTotals, LossTotals, MigrationProgress, ReplicationStatus,
 };
-use annulet_cluster::message::{
-    ClusterId, Config, MemberInfo, MemberState, MemberUpdate, SlotsConfig,
-};
+use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, MemberUpdate};
 use annulet_cluster::settings::SHARDED_DATABASES;
 use annulet_cluster::view::View;
 use annulet_net::clock;
@@ -284,10 +282,10 @@ fn delta_json(change: &Config, committed_us: u64) -> Option<Bytes> {
         return None;
     }
     let MemberUpdate::Delta { changed, departed } = &change.members else { return None };
-    let owned = |part: &SlotsConfig| (part.slots.to_string(), part.epoch.0);
-    let changes = change.slots.iter().map(|part| {
-        let (slots, epoch) = owned(part);
-        SlotRangeJson { slots, owner: part.owner.as_ref().map(|node| node.id.as_str()), epoch }
+    let changes = change.slots.iter().map(|part| SlotRangeJson {
+        slots: part.slots.to_string(),
+        owner: part.owner.as_ref().map(|node| node.id.as_str()),
+        epoch: part.epoch.0,
     });
     Some(json(&TopologyDeltaJson {
         from_version,

@@ -65,10 +65,7 @@ impl RedbStore {
     }
 
     fn open_ignoring_marker(data_dir: &Path) -> Result<Self, StoreError> {
-        let unavailable = |error: std::io::Error| StoreError::Unavailable {
-            path: data_dir.to_owned(),
-            reason: error.to_string(),
-        };
+        let unavailable = &unavailable::<std::io::Error>(data_dir);
         fs::create_dir_all(data_dir).map_err(unavailable)?;
         let path = data_dir.join(FILE_NAME);
         let was_emptied = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
