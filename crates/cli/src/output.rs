@@ -8,7 +8,7 @@ use std::io::{IsTerminal, Write};
 
 pub(crate) use progress::ProgressReporter;
 pub(crate) use style::{Colour, Style};
-pub(crate) use table::{Align, Cell, Table};
+pub(crate) use table::{Cell, Table};
 
 use crate::error::{CliError, CliResult};
 

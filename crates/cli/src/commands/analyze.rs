@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;
 use crate::error::{CliError, CliResult};
-use crate::output::{Align, Style, Table, print, size};
+use crate::output::{Style, Table, print, size};
 use crate::secret;
 
 /// How long a node may take to accept the connection, and to answer.
@@ -68,31 +68,27 @@ fn render(analysis: &Analysis, style: Style) -> String {
         lines.push(("  with one node more", ratio(forecast.one_node_more)));
         lines.push(("  with twice the memory", ratio(forecast.twice_the_memory)));
     }
-    if analysis.misses.is_some() {
-        let [evicted, expired, deleted, unknown] = reasons(analysis.misses);
+    if let Some(MissShares { evicted, expired, deleted, unknown }) = analysis.misses {
+        let [evicted, expired, deleted, unknown] =
+            [evicted, expired, deleted, unknown].map(Some).map(share);
         let text =
             format!("{evicted} evicted, {expired} expired, {deleted} deleted, {unknown} unknown");
         lines.push(("misses", text));
     }
     let summary = lines.iter().map(|(name, value)| format!("{name:<25}{value}\n")).collect();
 
-    let numbers =
-        ["KEYS", "MEMORY", "SHARE", "NO TTL", "HITS", "EVICTED", "EXPIRED", "DELETED", "UNKNOWN"];
-    let mut columns = vec![("DB", Align::Right), ("PREFIX", Align::Left)];
-    columns.extend(numbers.map(|heading| (heading, Align::Right)));
-    let mut table = Table::new(&columns);
-    for row in &analysis.prefixes {
-        let cells = [
-            row.db.map(|db| db.to_string()).unwrap_or_default(),
-            row.prefix.clone().unwrap_or_else(|| "(other keys)".to_owned()),
-            row.keys.to_string(),
-            size(row.memory_bytes),
-            share(Some(row.memory_share)),
-            share(row.without_ttl_share),
-            share(row.hit_ratio),
-        ];
-        table.row(cells.into_iter().chain(reasons(row.misses)));
-    }
+    let table = Table::of(&analysis.prefixes)
+        .right("DB", |row| row.db.map(|db| db.to_string()).unwrap_or_default())
+        .left("PREFIX", |row| row.prefix.as_deref().unwrap_or("(other keys)"))
+        .right("KEYS", |row| row.keys)
+        .right("MEMORY", |row| size(row.memory_bytes))
+        .right("SHARE", |row| share(Some(row.memory_share)))
+        .right("NO TTL", |row| share(row.without_ttl_share))
+        .right("HITS", |row| share(row.hit_ratio))
+        .right("EVICTED", |row| share(row.misses.map(|it| it.evicted)))
+        .right("EXPIRED", |row| share(row.misses.map(|it| it.expired)))
+        .right("DELETED", |row| share(row.misses.map(|it| it.deleted)))
+        .right("UNKNOWN", |row| share(row.misses.map(|it| it.unknown)));
     let mut parts: Vec<String> = vec![summary];
     parts.extend((!analysis.prefixes.is_empty()).then(|| table.render(style)));
     parts.push(analysis.notes.join("\n"));
@@ -101,9 +97,4 @@ fn render(analysis: &Analysis, style: Style) -> String {
 
 fn share(fraction: Option<f64>) -> String {
     fraction.map_or("-".to_owned(), |it| format!("{:.0} %", it * 100.0))
-}
-
-fn reasons(misses: Option<MissShares>) -> [String; 4] {
-    let shares = misses.map(|it| [it.evicted, it.expired, it.deleted, it.unknown]);
-    [0, 1, 2, 3].map(|index| share(shares.map(|it| it[index])))
 }

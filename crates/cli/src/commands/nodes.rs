@@ -5,7 +5,7 @@ use annulet_cluster::coordinator::NodeRow;
 use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;
 use crate::error::CliResult;
-use crate::output::{Align, Style, Table, number_list, print, used_of};
+use crate::output::{Style, Table, number_list, print, used_of};
 
 pub(crate) async fn run(args: &AdminArgs) -> CliResult {
     let mut namenode = AdminClient::connect(args).await?;
@@ -22,43 +22,24 @@ pub(crate) async fn run(args: &AdminArgs) -> CliResult {
 }
 
 fn render(nodes: &[NodeRow], style: Style) -> String {
-    let mut table = Table::new(&[
-        ("NODE", Align::Left),
-        ("STATE", Align::Left),
-        ("SLOTS", Align::Right),
-        ("KEYS", Align::Right),
-        ("MEMORY", Align::Right),
-        ("CLIENTS", Align::Right),
-        ("HEARTBEAT", Align::Right),
-        ("RELEASE", Align::Left),
-        ("PID", Align::Right),
-        ("CLIENT", Align::Left),
-        ("CLUSTER", Align::Left),
-        ("PEER", Align::Left),
-        ("DRAIN", Align::Left),
-        ("DATABASES", Align::Left),
-    ]);
-    for node in nodes {
-        let heartbeat_age =
-            node.heartbeat_age_ms.map_or("never".to_owned(), |age_ms| format!("{age_ms} ms"));
-        table.row([
-            node.id.clone(),
-            node.state.as_str().to_owned(),
-            node.slots.to_string(),
-            node.counted_keys().map_or("?".to_owned(), |keys| keys.to_string()),
-            used_of(node.load.memory_bytes, node.load.memory_bytes_max),
-            node.load.connections.to_string(),
-            heartbeat_age,
-            node.release.clone(),
-            node.pid.to_string(),
-            node.addresses.client.clone(),
-            abbreviate(&node.addresses.client, &node.addresses.cluster),
-            abbreviate(&node.addresses.client, &node.addresses.peer),
-            abbreviate(&node.addresses.client, &node.addresses.drain),
-            number_list(node.load.databases.iter().map(|database| database.db)),
-        ]);
-    }
-    table.render(style)
+    Table::of(nodes)
+        .left("NODE", |it| &it.id)
+        .left("STATE", |it| it.state.as_str())
+        .right("SLOTS", |it| it.slots)
+        .right("KEYS", |it| it.counted_keys().map_or("?".to_owned(), |keys| keys.to_string()))
+        .right("MEMORY", |it| used_of(it.load.memory_bytes, it.load.memory_bytes_max))
+        .right("CLIENTS", |it| it.load.connections)
+        .right("HEARTBEAT", |it| {
+            it.heartbeat_age_ms.map_or("never".to_owned(), |age_ms| format!("{age_ms} ms"))
+        })
+        .left("RELEASE", |it| &it.release)
+        .right("PID", |it| it.pid)
+        .left("CLIENT", |it| &it.addresses.client)
+        .left("CLUSTER", |it| abbreviate(&it.addresses.client, &it.addresses.cluster))
+        .left("PEER", |it| abbreviate(&it.addresses.client, &it.addresses.peer))
+        .left("DRAIN", |it| abbreviate(&it.addresses.client, &it.addresses.drain))
+        .left("DATABASES", |it| number_list(it.load.databases.iter().map(|database| database.db)))
+        .render(style)
 }
 
 /// Returns `address`, or only its port when its host is that of `client`.

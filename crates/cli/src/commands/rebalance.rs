@@ -9,7 +9,7 @@ use annulet_ring::SlotSet;
 use crate::admin_client::AdminClient;
 use crate::args::RebalanceArgs;
 use crate::error::{CliError, CliResult};
-use crate::output::{Align, ProgressReporter, Style, Table, count, print};
+use crate::output::{ProgressReporter, Style, Table, count, print};
 
 /// Pause between two requests for the progress; each probes every member.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -85,31 +85,18 @@ fn describe(status: &Status) -> String {
 
 fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
     let total: usize = rebalance.moves.iter().map(|transfer| transfer.slots).sum();
-    let mut nodes = Table::new(&[
-        ("NODE", Align::Left),
-        ("WEIGHT", Align::Right),
-        ("SLOTS", Align::Right),
-        ("AFTER", Align::Right),
-        ("CHANGE", Align::Right),
-        ("LOAD", Align::Right),
-        ("BUSY", Align::Right),
-    ]);
-    for node in &rebalance.nodes {
-        let change = match node.target.abs_diff(node.slots) {
+    let nodes = Table::of(&rebalance.nodes)
+        .left("NODE", |node| &node.id)
+        .right("WEIGHT", |node| node.weight)
+        .right("SLOTS", |node| node.slots)
+        .right("AFTER", |node| node.target)
+        .right("CHANGE", |node| match node.target.abs_diff(node.slots) {
             0 => "-".to_owned(),
             change if node.target > node.slots => format!("+{change}"),
             change => format!("-{change}"),
-        };
-        nodes.row([
-            node.id.to_string(),
-            node.weight.to_string(),
-            node.slots.to_string(),
-            node.target.to_string(),
-            change,
-            format!("{}%", node.load_percent),
-            format!("{}%", node.busy_percent),
-        ]);
-    }
+        })
+        .right("LOAD", |node| format!("{}%", node.load_percent))
+        .right("BUSY", |node| format!("{}%", node.busy_percent));
     if rebalance.moves.is_empty() {
         let verdict = match &rebalance.by_load.obstacles[..] {
             [] => "balanced: every node has its share, nothing to migrate".to_owned(),
@@ -119,13 +106,10 @@ fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
         };
         return format!("{}\n{verdict}", nodes.render(style));
     }
-    let mut moves =
-        Table::new(&[("FROM", Align::Left), ("TO", Align::Left), ("SLOTS", Align::Right)]);
-    for transfer in &rebalance.moves {
-        let from = transfer.from.to_string();
-        let to = transfer.to.to_string();
-        moves.row([from, to, transfer.slots.to_string()]);
-    }
+    let moves = Table::of(&rebalance.moves)
+        .left("FROM", |it| &it.from)
+        .left("TO", |it| &it.to)
+        .right("SLOTS", |it| it.slots);
     let slots = count(total as u64, "slot");
     let what = match dry_run {
         true => format!("{slots} would migrate; nothing was changed"),

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;
 use crate::error::CliResult;
-use crate::output::{Align, Cell, Colour, Style, Table, count, percent, print};
+use crate::output::{Cell, Colour, Style, Table, count, percent, print};
 
 /// Cells of the strip; each stands for 256 slots.
 const STRIP_CELLS: u64 = 64;
@@ -92,44 +92,24 @@ fn strip(ring: &RingReply, nodes: &NodeLegend<'_>, style: Style) -> String {
 
 fn shares(ring: &RingReply, nodes: &NodeLegend<'_>, style: Style) -> String {
     let largest = ring.shares.values().copied().max().unwrap_or_default();
-    let mut table = Table::new(&[
-        ("", Align::Left),
-        ("NODE", Align::Left),
-        ("SLOTS", Align::Right),
-        ("SHARE", Align::Right),
-        ("", Align::Left),
-    ]);
-    for (id, share) in &ring.shares {
-        let (_, colour) = nodes.symbol(id);
-        table.row([
-            nodes.cell(id),
-            id.into(),
-            share.to_string().into(),
-            percent(*share, SLOT_COUNT as u64).into(),
-            Cell::coloured(style.bar(*share, largest, BAR_CELLS), colour),
-        ]);
-    }
-    table.render(style)
+    let bar = |id, slots| Cell::coloured(style.bar(slots, largest, BAR_CELLS), nodes.symbol(id).1);
+    Table::of(&ring.shares)
+        .left("", |(id, _)| nodes.cell(id))
+        .left("NODE", |(id, _)| id)
+        .right("SLOTS", |(_, slots)| slots)
+        .right("SHARE", |(_, slots)| percent(*slots, SLOT_COUNT as u64))
+        .left("", |(id, slots)| bar(id, *slots))
+        .render(style)
 }
 
 fn arcs(ring: &RingReply, nodes: &NodeLegend<'_>, style: Style) -> String {
-    let mut table = Table::new(&[
-        ("FIRST", Align::Right),
-        ("LAST", Align::Right),
-        ("SLOTS", Align::Right),
-        ("", Align::Left),
-        ("OWNER", Align::Left),
-    ]);
-    for arc in &ring.arcs {
-        table.row([
-            arc.first.to_string().into(),
-            arc.last.to_string().into(),
-            arc.slots.to_string().into(),
-            nodes.cell(&arc.owner),
-            Cell::from(&arc.owner),
-        ]);
-    }
-    table.render(style)
+    Table::of(&ring.arcs)
+        .right("FIRST", |arc| arc.first)
+        .right("LAST", |arc| arc.last)
+        .right("SLOTS", |arc| arc.slots)
+        .left("", |arc| nodes.cell(&arc.owner))
+        .left("OWNER", |arc| &arc.owner)
+        .render(style)
 }
 
 impl OwnedSlotRange {

@@ -1,10 +1,12 @@
 //! Aligned tables.
 
+use std::fmt::Display;
+
 use super::style::{Colour, Style};
 
 /// The alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Align {
+enum Align {
     Left,
     Right,
 }
@@ -40,51 +42,53 @@ impl Cell {
     }
 }
 
-impl<T: Into<String>> From<T> for Cell {
-    fn from(text: T) -> Self {
-        Self { text: text.into(), colour: None }
+impl<T: Display> From<T> for Cell {
+    fn from(value: T) -> Self {
+        Self { text: value.to_string(), colour: None }
     }
 }
 
 /// A table whose columns are as wide as their widest cells, two spaces apart.
 #[derive(Debug)]
-pub(crate) struct Table {
-    columns: Vec<(&'static str, Align)>,
-    rows: Vec<Vec<Cell>>,
+pub(crate) struct Table<R> {
+    rows: Vec<R>,
+    /// The cells of each column, the heading first.
+    columns: Vec<(Align, Vec<Cell>)>,
 }
 
-impl Table {
-    /// Creates a table with these headings.
-    pub(crate) fn new(columns: &[(&'static str, Align)]) -> Self {
-        Self { columns: columns.to_vec(), rows: Vec::new() }
+impl<R: Copy> Table<R> {
+    /// Creates a table with one row for each item, and no columns yet.
+    pub(crate) fn of(rows: impl IntoIterator<Item = R>) -> Self {
+        Self { rows: rows.into_iter().collect(), columns: Vec::new() }
     }
 
-    /// Adds a row with one cell per column.
-    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = impl Into<Cell>>) {
-        let cells: Vec<Cell> = cells.into_iter().map(Into::into).collect();
-        debug_assert_eq!(cells.len(), self.columns.len());
-        self.rows.push(cells);
+    /// Adds a left-aligned column. `cell` returns its content for a row.
+    pub(crate) fn left<C: Into<Cell>>(self, heading: &str, cell: impl Fn(R) -> C) -> Self {
+        self.column(Align::Left, heading, &|row| cell(row).into())
+    }
+
+    /// Adds a right-aligned column. `cell` returns its content for a row.
+    pub(crate) fn right<C: Into<Cell>>(self, heading: &str, cell: impl Fn(R) -> C) -> Self {
+        self.column(Align::Right, heading, &|row| cell(row).into())
+    }
+
+    fn column(mut self, align: Align, heading: &str, cell: &dyn Fn(R) -> Cell) -> Self {
+        let mut cells = vec![Cell::coloured(heading, Colour::Bold)];
+        cells.extend(self.rows.iter().copied().map(cell));
+        self.columns.push((align, cells));
+        self
     }
 
     /// Returns the table as lines, the headings first.
     pub(crate) fn render(&self, style: Style) -> String {
-        let headings: Vec<Cell> = self
-            .columns
-            .iter()
-            .map(|(heading, _)| Cell::coloured(*heading, Colour::Bold))
-            .collect();
-        let rows: Vec<&Vec<Cell>> = std::iter::once(&headings).chain(&self.rows).collect();
-        let width = |column: usize| rows.iter().map(|row| row[column].width()).max();
-        let widths: Vec<usize> =
-            (0..self.columns.len()).map(|column| width(column).unwrap_or_default()).collect();
-        let line = |row: &Vec<Cell>| {
-            let cells = row.iter().zip(&self.columns).zip(&widths);
-            let cells: Vec<String> = cells
-                .map(|((cell, (_, align)), width)| cell.render(style, *align, *width))
-                .collect();
-            cells.join("  ").trim_end().to_owned() + "\n"
-        };
-        rows.into_iter().map(line).collect()
+        let mut lines = vec![Vec::new(); 1 + self.rows.len()];
+        for (align, cells) in &self.columns {
+            let width = cells.iter().map(Cell::width).max().unwrap_or_default();
+            for (line, cell) in lines.iter_mut().zip(cells) {
+                line.push(cell.render(style, *align, width));
+            }
+        }
+        lines.iter().map(|cells| cells.join("  ").trim_end().to_owned() + "\n").collect()
     }
 }
 
@@ -94,10 +98,10 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_lines_end_without_blanks() {
-        let mut table =
-            Table::new(&[("NODE", Align::Left), ("SLOTS", Align::Right), ("STATE", Align::Left)]);
-        table.row(["a", "5461", "active"]);
-        table.row(["Grüße:7001", "0", ""]);
+        let table = Table::of([("a", 5461, "active"), ("Grüße:7001", 0, "")])
+            .left("NODE", |row| row.0)
+            .right("SLOTS", |row| row.1)
+            .left("STATE", |row| row.2);
         assert_eq!(
             table.render(Style::PLAIN),
             "NODE        SLOTS  STATE\n\
@@ -108,9 +112,8 @@ mod tests {
 
     #[test]
     fn colours_change_no_width() {
-        let mut table = Table::new(&[("A", Align::Right), ("B", Align::Left)]);
-        table.row([Cell::coloured("1", Colour::Red), Cell::from("x")]);
-        table.row(["22", "y"]);
+        let rows = [(Cell::coloured("1", Colour::Red), "x"), (Cell::from("22"), "y")];
+        let table = Table::of(&rows).right("A", |row| row.0.clone()).left("B", |row| row.1);
         assert_eq!(
             table.render(Style::RICH),
             " \x1b[1mA\x1b[0m  \x1b[1mB\x1b[0m\n \x1b[31m1\x1b[0m  x\n22  y\n"

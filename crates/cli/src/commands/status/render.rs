@@ -7,9 +7,7 @@ use annulet_cluster::coordinator::{
 use annulet_cluster::message::{HotKey, MemberState, Traffic};
 use annulet_ring::{SLOT_COUNT, ShardedDatabases};
 
-use crate::output::{
-    Align, Cell, Colour, Style, Table, count, number_list, percent, size, used_of,
-};
+use crate::output::{Cell, Colour, Style, Table, count, number_list, percent, size, used_of};
 
 /// Width of the progress bar of a resize.
 const GAUGE_CELLS: u64 = 30;
@@ -140,17 +138,12 @@ fn describe_traffic(traffic: &Traffic) -> String {
 
 /// Returns the table of the hottest keys.
 fn hot_keys(keys: &[HotKey], style: Style) -> String {
-    let mut table = Table::new(&[
-        ("COMMANDS/S", Align::Right),
-        ("OWNER", Align::Left),
-        ("DB", Align::Left),
-        ("HOT KEY", Align::Left),
-    ]);
-    for key in keys {
-        let db = key.db.to_string();
-        table.row([key.commands_per_second.to_string(), key.node.clone(), db, key.key.clone()]);
-    }
-    table.render(style)
+    Table::of(keys)
+        .right("COMMANDS/S", |it| it.commands_per_second)
+        .left("OWNER", |it| &it.node)
+        .left("DB", |it| it.db)
+        .left("HOT KEY", |it| &it.key)
+        .render(style)
 }
 
 /// Returns how many copies the slots have, and how far behind they are.
@@ -224,70 +217,41 @@ fn describe_loss(loss: &NodeLoss) -> String {
 
 /// Returns one row for each node that has compressed values.
 fn compression(nodes: &[NodeRow], style: Style) -> String {
-    let mut table = Table::new(&[
-        ("COMPRESSING NODE", Align::Left),
-        ("VALUES", Align::Right),
-        ("MEMORY SAVED", Align::Right),
-        ("CPU TIME", Align::Right),
-    ]);
-    for node in nodes {
-        let Some(compression) = &node.load.compression else { continue };
-        table.row([
-            node.id.clone(),
-            compression.values.to_string(),
-            size(compression.saved_bytes),
-            format!("{:.1} s", compression.cpu_ms as f64 / 1000.0),
-        ]);
-    }
-    table.render(style)
+    Table::of(nodes.iter().filter_map(|node| Some((&node.id, node.load.compression.as_ref()?))))
+        .left("COMPRESSING NODE", |(id, _)| id)
+        .right("VALUES", |(_, stats)| stats.values)
+        .right("MEMORY SAVED", |(_, stats)| size(stats.saved_bytes))
+        .right("CPU TIME", |(_, stats)| format!("{:.1} s", stats.cpu_ms as f64 / 1000.0))
+        .render(style)
 }
 
 /// Returns one row for each node that spills values.
 fn spill_files(nodes: &[NodeRow], style: Style) -> String {
-    let mut table = Table::new(&[
-        ("SPILLING NODE", Align::Left),
-        ("VALUES", Align::Right),
-        ("ON DISK", Align::Right),
-        ("DISK READS", Align::Right),
-        ("READ P99", Align::Right),
-    ]);
-    for node in nodes {
-        let Some(spill) = &node.load.spill else { continue };
-        table.row([
-            node.id.clone(),
-            spill.values.to_string(),
-            used_of(spill.disk_bytes, spill.disk_bytes_max),
-            spill.reads.to_string(),
-            format!("{:.2} ms", spill.read_p99_micros as f64 / 1000.0),
-        ]);
-    }
-    table.render(style)
+    Table::of(nodes.iter().filter_map(|node| Some((&node.id, node.load.spill.as_ref()?))))
+        .left("SPILLING NODE", |(id, _)| id)
+        .right("VALUES", |(_, stats)| stats.values)
+        .right("ON DISK", |(_, stats)| used_of(stats.disk_bytes, stats.disk_bytes_max))
+        .right("DISK READS", |(_, stats)| stats.reads)
+        .right("READ P99", |(_, stats)| format!("{:.2} ms", stats.read_p99_micros as f64 / 1000.0))
+        .render(style)
 }
 
 /// Returns one row for each unsharded database that has keys, then one row for the empty ones of each node.
 fn databases(databases: &[DatabaseRow], style: Style) -> String {
-    let mut table = Table::new(&[
-        ("UNSHARDED DB", Align::Left),
-        ("NODE", Align::Left),
-        ("KEYS", Align::Right),
-        ("MEMORY", Align::Right),
-        ("OF MAXMEMORY", Align::Right),
-    ]);
     let (used, mut empty): (Vec<_>, Vec<_>) =
         databases.iter().partition(|row| row.load.keys > 0 || row.is_uncounted);
     empty.sort_by_key(|row| &row.node);
-    for rows in used.chunks(1).chain(empty.chunk_by(|one, next| one.node == next.node)) {
-        let DatabaseRow { load, is_uncounted, node, memory_bytes_max } = rows[0];
-        let if_counted = |text| if *is_uncounted { "?".to_owned() } else { text };
-        table.row([
-            number_list(rows.iter().map(|row| row.load.db)),
-            node.clone(),
-            if_counted(load.keys.to_string()),
-            if_counted(size(load.bytes)),
-            if_counted(percent(load.bytes, *memory_bytes_max)),
-        ]);
-    }
-    table.render(style)
+    let groups = used.chunks(1).chain(empty.chunk_by(|one, next| one.node == next.node));
+    let if_counted = |row: &DatabaseRow, text| if row.is_uncounted { "?".to_owned() } else { text };
+    Table::of(groups.map(|group| (group[0], group)))
+        .left("UNSHARDED DB", |(_, group)| number_list(group.iter().map(|it| it.load.db)))
+        .left("NODE", |(row, _)| &row.node)
+        .right("KEYS", |(row, _)| if_counted(row, row.load.keys.to_string()))
+        .right("MEMORY", |(row, _)| if_counted(row, size(row.load.bytes)))
+        .right("OF MAXMEMORY", |(row, _)| {
+            if_counted(row, percent(row.load.bytes, row.memory_bytes_max))
+        })
+        .render(style)
 }
 
 /// Returns the progress of the resize.
@@ -314,37 +278,20 @@ fn resize(moves: &MigrationProgress, style: Style) -> String {
 /// Returns one row per node, 80 columns wide at most for usual names. Weights are shown only when they differ, since
 /// they explain different numbers of slots.
 fn table(nodes: &[NodeRow], style: Style) -> String {
-    let weights = nodes.windows(2).any(|pair| pair[0].weight != pair[1].weight);
-    let mut columns = vec![("NODE", Align::Left), ("STATE", Align::Left)];
-    if weights {
-        columns.push(("WEIGHT", Align::Right));
+    let mut table = Table::of(nodes).left("NODE", |it| &it.id).left("STATE", state);
+    if nodes.windows(2).any(|pair| pair[0].weight != pair[1].weight) {
+        table = table.right("WEIGHT", |it| it.weight);
     }
-    let has_replicas = nodes.iter().any(|node| node.replica_slots > 0);
-    columns.push(("SLOTS", Align::Right));
-    columns.extend(has_replicas.then_some(("REPLICAS", Align::Right)));
-    columns.extend([
-        ("KEYS", Align::Right),
-        ("MEMORY", Align::Right),
-        ("EVICTED", Align::Right),
-        ("CLIENTS", Align::Right),
-    ]);
-    let mut table = Table::new(&columns);
-    for node in nodes {
-        let mut cells = vec![Cell::from(&node.id), state(node)];
-        if weights {
-            cells.push(node.weight.to_string().into());
-        }
-        cells.push(node.slots.to_string().into());
-        cells.extend(has_replicas.then(|| node.replica_slots.to_string().into()));
-        cells.extend([
-            node.counted_keys().map_or("?".to_owned(), |keys| keys.to_string()).into(),
-            used_of(node.load.memory_bytes, node.load.memory_bytes_max).into(),
-            node.load.evicted_keys.to_string().into(),
-            node.load.connections.to_string().into(),
-        ]);
-        table.row(cells);
+    table = table.right("SLOTS", |it| it.slots);
+    if nodes.iter().any(|node| node.replica_slots > 0) {
+        table = table.right("REPLICAS", |it| it.replica_slots);
     }
-    table.render(style)
+    table
+        .right("KEYS", |it| it.counted_keys().map_or("?".to_owned(), |keys| keys.to_string()))
+        .right("MEMORY", |it| used_of(it.load.memory_bytes, it.load.memory_bytes_max))
+        .right("EVICTED", |it| it.load.evicted_keys)
+        .right("CLIENTS", |it| it.load.connections)
+        .render(style)
 }
 
 /// Returns the state of a node, highlighted if the NameNode does not hear from it or it is unhealthy.
