@@ -1,6 +1,7 @@
 //! Errors of commands: the exit code and the text on stderr.
 
-use std::fmt;
+use std::path::Path;
+use std::{fmt, io};
 
 /// The reason for an exit code other than 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +41,16 @@ impl fmt::Display for CliError {
             Self::OutputClosed => f.write_str("the output was closed"),
         }
     }
+}
+
+/// Returns the error of a server that cannot start.
+pub(crate) fn cannot_start(reason: impl fmt::Display) -> CliError {
+    CliError::Failed(format!("cannot start: {reason}"))
+}
+
+/// Returns the error for a file or directory that cannot be written.
+pub(crate) fn cannot_write(path: &Path, error: &io::Error) -> CliError {
+    CliError::Failed(format!("cannot write {}: {error}", path.display()))
 }
 
 /// The result of a command.

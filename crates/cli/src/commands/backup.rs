@@ -12,7 +12,7 @@ use annulet_ring::{SLOT_COUNT, Slot};
 use annulet_store::{Db, DumpDecoder};
 use tempfile::NamedTempFile;
 
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_write};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::{BackupArgs, ServerKind};
 use crate::transfer::databases;
@@ -64,10 +64,6 @@ struct BackupProgress<'a> {
     /// The number of keys at the start.
     total_keys: u64,
     stop: &'a StopRequest,
-}
-
-fn cannot_write(path: &Path, error: &io::Error) -> CliError {
-    CliError::Failed(format!("cannot write {}: {error}", path.display()))
 }
 
 fn folder_of(path: &Path) -> &Path {

@@ -10,7 +10,7 @@ use annulet_ring::{DATABASES, ShardedDatabases};
 
 use crate::args::DatanodeArgs;
 use crate::config::{self, DataNodeSettings};
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_start};
 use crate::kubernetes::StatefulSetPod;
 use crate::output::announce;
 use crate::signals::{HangupAction, StopSignals};
@@ -25,7 +25,6 @@ pub(crate) async fn run(args: &DatanodeArgs, log_level: Option<&str>) -> CliResu
     settings.start_logging(log_level)?;
     let config = Config { opens_when_loaded: args.opens_when_loaded, ..settings.config };
     let drain_timeout = Duration::from_secs(config.drain_timeout_s);
-    let cannot_start = |error| CliError::Failed(format!("cannot start: {error}"));
     let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;
     let workers = Workers::start(config.threads).map_err(cannot_start)?;
     let node = DataNode::start(config.clone(), workers).map_err(start_error)?;

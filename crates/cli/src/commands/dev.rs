@@ -18,7 +18,7 @@ use super::namenode::start_error;
 use super::program;
 use crate::args::{DevArgs, NODES_MAX};
 use crate::config;
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_start};
 use crate::output::announce;
 use crate::signals::{HangupAction, StopSignals};
 
@@ -132,8 +132,7 @@ impl DevCluster {
 }
 
 pub(crate) async fn run(args: &DevArgs, log_level: Option<&str>) -> CliResult {
-    let mut signals =
-        StopSignals::listen(HangupAction::Terminate).map_err(|error| cannot_start(&error))?;
+    let mut signals = StopSignals::listen(HangupAction::Terminate).map_err(cannot_start)?;
     let settings = config::load_datanode(&args.node, &args.other.settings(), true)?;
     settings.start_logging(log_level)?;
     let mut common = settings.config;
@@ -238,9 +237,7 @@ fn open_store(cluster: &DevCluster) -> CliResult<Box<dyn MetaStore>> {
             directory.display()
         )));
     }
-    Ok(Box::new(
-        RedbStore::open(&directory.join("namenode")).map_err(|error| cannot_start(&error))?,
-    ))
+    Ok(Box::new(RedbStore::open(&directory.join("namenode")).map_err(cannot_start)?))
 }
 
 /// Returns the data directory of the node with this number, from 1 on.
@@ -255,20 +252,14 @@ async fn start(
 ) -> CliResult<(NameNode, Vec<DataNode>, Option<String>)> {
     let settings = cluster.namenode_settings(namenode);
     let dashboard = Dashboard::reserve(&settings).map_err(start_error)?;
-    let running = NameNode::start(settings, open_store(cluster)?)
-        .await
-        .map_err(|error| cannot_start(&error))?;
+    let running = NameNode::start(settings, open_store(cluster)?).await.map_err(cannot_start)?;
     let dashboard_url = dashboard.map(|it| it.serve(&running)).transpose().map_err(start_error)?;
-    let workers = Workers::start(cluster.common.threads).map_err(|error| cannot_start(&error))?;
+    let workers = Workers::start(cluster.common.threads).map_err(cannot_start)?;
     let nodes = (0..cluster.nodes)
         .map(|index| DataNode::start(cluster.node_settings(index), Arc::clone(&workers)))
         .collect::<Result<_, _>>()
-        .map_err(|error| cannot_start(&error))?;
+        .map_err(cannot_start)?;
     Ok((running, nodes, dashboard_url))
-}
-
-fn cannot_start(error: &dyn std::fmt::Display) -> CliError {
-    CliError::Failed(format!("cannot start: {error}"))
 }
 
 /// Returns `address` with its port raised by `distance`. Other text, such as "off", is left for the node to check.

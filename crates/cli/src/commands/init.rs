@@ -1,7 +1,7 @@
 //! `annulet init HOST...`: writes the directory that all machines of a new cluster get.
 
 use std::fs::{DirBuilder, OpenOptions};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use annulet_ring::ShardedDatabases;
 use crate::args::{ClusterFilesArgs, InitArgs};
 use crate::certificates::{CertificateKey, NODE_DAYS};
 use crate::config::{ClusterConfig, FILE_NAME, check_hosts, check_names, with_port};
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_write};
 use crate::output::{ask, print};
 
 const QUESTION: &str = "What will you keep in database 0?
@@ -173,10 +173,11 @@ certificate_names = {}
 
 /// Creates the files, which only their owner can read. After an error it removes those that it has created.
 fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> CliResult {
-    let failed = |path: &Path, error: io::Error| {
-        CliError::Failed(format!("cannot write {}: {error}", path.display()))
-    };
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|it| failed(dir, it))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|it| cannot_write(dir, &it))?;
     let mut created = Vec::new();
     for (path, content) in files {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
@@ -187,7 +188,7 @@ fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> CliResult {
         });
         if let Err(error) = written {
             created.iter().for_each(|path| drop(std::fs::remove_file(path)));
-            return Err(failed(path, error));
+            return Err(cannot_write(path, &error));
         }
     }
     Ok(())

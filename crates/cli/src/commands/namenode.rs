@@ -1,6 +1,5 @@
 //! `annulet namenode`: the NameNode in this process.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use annulet_net::tcp;
 use crate::args::NamenodeArgs;
 use crate::commands::program;
 use crate::config;
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_start};
 use crate::output::announce;
 use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
@@ -26,13 +25,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     let config: Config = settings(args)?;
-    let cannot_start = |error: &dyn Display| CliError::Failed(format!("cannot start: {error}"));
-    let mut signals =
-        StopSignals::listen(HangupAction::Ignore).map_err(|error| cannot_start(&error))?;
+    let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;
     // Checked first, so that a NameNode that cannot start leaves nothing on disk.
     config.cluster_secret().map_err(|error| CliError::Usage(error.to_string()))?;
     config.load_tls().map_err(|error| CliError::Usage(error.to_string()))?;
-    drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
+    drop(tcp::reserve(&config.listen).map_err(cannot_start)?);
     let dashboard = Dashboard::reserve(&config).map_err(start_error)?;
     let mut banner = banner(&config, &program());
     let service = config.store_service().map_err(|error| CliError::Usage(error.to_string()))?;
@@ -43,9 +40,9 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     }
     announce(&banner);
     let schedule = args.backups.as_deref().map(BackupSchedule::parse).transpose();
-    let schedule = schedule.map_err(|error| cannot_start(&error))?;
+    let schedule = schedule.map_err(cannot_start)?;
     let annulet = schedule.as_ref().map(|_| std::env::current_exe()).transpose();
-    let annulet = annulet.map_err(|error| cannot_start(&error))?;
+    let annulet = annulet.map_err(cannot_start)?;
     let observer = namenode.observer();
     let backups = async {
         match schedule.zip(annulet) {
@@ -109,9 +106,7 @@ async fn start(config: Config, service: Option<StoreService>) -> Result<NameNode
 pub(super) fn start_error(error: StartError) -> CliError {
     match error {
         StartError::Config(_) => CliError::Usage(error.to_string()),
-        StartError::Listen(_) | StartError::Store(_) => {
-            CliError::Failed(format!("cannot start: {error}"))
-        }
+        StartError::Listen(_) | StartError::Store(_) => cannot_start(error),
     }
 }
 

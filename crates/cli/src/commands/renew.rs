@@ -1,7 +1,7 @@
 //! `annulet renew`: changes the hosts in the directory of `annulet init`, and issues a new certificate for them.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use super::init::{ca_key_file, copy_command, toml_list};
 use crate::args::RenewArgs;
 use crate::certificates::{CertificateKey, NODE_DAYS};
 use crate::config::{ClusterConfig, FILE_NAME, check_hosts, check_names};
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_write};
 use crate::output::print;
 
 pub(crate) fn run(args: &RenewArgs) -> CliResult {
@@ -165,8 +165,4 @@ fn draft(path: &Path, content: &str) -> CliResult<NamedTempFile> {
 
 fn persist(draft: NamedTempFile, path: &Path) -> CliResult {
     draft.persist(path).map(drop).map_err(|failure| cannot_write(path, &failure.error))
-}
-
-fn cannot_write(path: &Path, error: &io::Error) -> CliError {
-    CliError::Failed(format!("cannot write {}: {error}", path.display()))
 }

@@ -11,7 +11,7 @@ use annulet_cluster::coordinator::NodeRow;
 
 use crate::admin_client::AdminClient;
 use crate::args::{AdminArgs, MachineArgs};
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_start};
 use crate::signals::{HangupAction, StopSignals};
 use crate::supervisor::child::{ChildCommand, ChildProcess};
 use crate::supervisor::etcd::LocalEtcd;
@@ -28,7 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(args: &MachineArgs, log_level: Option<&str>) -> CliResult {
-    let cannot_start = |error| CliError::Failed(format!("cannot start: {error}"));
     let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;
     let machine = Arc::new(Machine::load(args)?);
     machine.check().await?;

@@ -26,7 +26,7 @@ use super::machine::Machine;
 use super::machine_state::{self, MachineData, Problems, Survey};
 use crate::certificates::{CertificateKey, PERMANENT_DAYS};
 use crate::config::with_port;
-use crate::error::{CliError, CliResult};
+use crate::error::{CliError, CliResult, cannot_write};
 
 /// How often a member that has started asks for its vote.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,9 +63,7 @@ impl LocalEtcd {
             (&ca_file, key.ca_certificate()?),
             (&cert_file, key.issue(&key, names, PERMANENT_DAYS)?),
         ] {
-            fs::write(path, content).map_err(|error| {
-                CliError::Failed(format!("cannot write {}: {error}", path.display()))
-            })?;
+            fs::write(path, content).map_err(|error| cannot_write(path, &error))?;
         }
         Ok(Self { machine, program, ca_file, cert_file, is_recovering: Cell::new(false) })
     }

@@ -2,7 +2,7 @@
 
 use annulet_cluster::coordinator::{
     DatabaseRow, FaultTolerance, KeyTotal, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus,
-    SILENCE_MS, Status,
+    SILENCE_MS, Status, describe_age,
 };
 use annulet_cluster::message::{HotKey, MemberState, Traffic};
 use annulet_ring::{SLOT_COUNT, ShardedDatabases};
@@ -185,11 +185,7 @@ fn describe_tolerance(tolerance: &FaultTolerance, replicas: usize) -> Option<&'s
 
 /// Returns which node died when, and what it held.
 fn describe_loss(loss: &NodeLoss) -> String {
-    let ago = match loss.seconds_ago {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
-    };
+    let ago = describe_age(loss.seconds_ago);
     if loss.is_failover() {
         return format!("{} died {ago} ago; no slot was lost", loss.node);
     }

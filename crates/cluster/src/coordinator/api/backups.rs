@@ -80,7 +80,8 @@ impl BackupReport {
     }
 }
 
-fn describe_age(seconds: u64) -> String {
+/// Returns an age in whole seconds, minutes or hours, such as `5 min`.
+pub fn describe_age(seconds: u64) -> String {
     match seconds {
         ..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
