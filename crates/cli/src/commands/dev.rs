@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::task::Poll;
 
 use annulet_cluster::message::Addresses;
 use annulet_dashboard::Dashboard;
@@ -12,6 +11,7 @@ use annulet_namenode::{Config as NameNodeConfig, MemoryStore, MetaStore, NameNod
 use annulet_net::settings::SettingsTable;
 use annulet_net::tcp;
 use annulet_ring::ShardedDatabases;
+use futures_util::stream::{FuturesUnordered, StreamExt, TryStreamExt};
 
 use super::datanode::{client_ports, unsynced_error};
 use super::namenode::start_error;
@@ -177,15 +177,7 @@ fn warn_if_set<C: SettingsTable>(config: &C, server: &str, names: &[&str]) {
 
 /// Waits until a client of any node sends SHUTDOWN.
 async fn shutdown_requested(nodes: &[DataNode]) {
-    let mut requests: Vec<_> =
-        nodes.iter().map(|node| Box::pin(node.shutdown_requested())).collect();
-    std::future::poll_fn(|context| {
-        match requests.iter_mut().any(|it| it.as_mut().poll(context).is_ready()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        }
-    })
-    .await;
+    FuturesUnordered::from_iter(nodes.iter().map(DataNode::shutdown_requested)).next().await;
 }
 
 /// Prints the addresses when all nodes are open. Returns only if one cannot start.
@@ -195,19 +187,9 @@ async fn announce_when_open(
     dashboard_url: Option<String>,
 ) -> CliError {
     // At once, since a node that cannot start may keep the others from opening.
-    let mut openings: Vec<_> = nodes.iter().map(|node| Box::pin(node.opened())).collect();
-    let failure = std::future::poll_fn(|context| {
-        let mut failure = None;
-        openings.retain_mut(|it| {
-            it.as_mut()
-                .poll(context)
-                .map(|outcome| failure = failure.take().or(outcome.err()))
-                .is_pending()
-        });
-        if failure.is_some() || openings.is_empty() { Poll::Ready(failure) } else { Poll::Pending }
-    });
-    if let Some(error) = failure.await {
-        return cannot_start(&error);
+    let openings = FuturesUnordered::from_iter(nodes.iter().map(DataNode::opened));
+    if let Err(error) = openings.try_collect::<()>().await {
+        return cannot_start(error);
     }
     if let Some(first) = nodes.first() {
         let mut text = banner(cluster, first.addresses(), first.sharded_databases(), &program());
