@@ -1,5 +1,6 @@
 //! `annulet shard N` and `annulet unshard N`: switch the mode of a database in a running cluster.
 
+use std::convert::Infallible;
 use std::io::Write;
 use std::time::Duration;
 
@@ -108,7 +109,7 @@ impl Switch<'_> {
         loop {
             let reply = tokio::select! {
                 reply = namenode.try_call(&command) => reply,
-                error = self.observe(&mut observer) => return Err(unknown_outcome(error)),
+                Err(error) = self.observe(&mut observer) => return Err(unknown_outcome(error)),
             };
             match reply {
                 Ok(reply) => return Ok(reply),
@@ -135,9 +136,9 @@ impl Switch<'_> {
     }
 
     /// Shows the progress of the switch, and cancels the switch after Ctrl-C. Returns only if the NameNode does not answer.
-    async fn observe(&self, namenode: &mut AdminClient) -> CliError {
+    async fn observe(&self, namenode: &mut AdminClient) -> CliResult<Infallible> {
         let mut reporter = ProgressReporter::new();
-        let mut step = async || -> CliResult {
+        loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if self.is_stop_requested() {
                 namenode.call(&["CANCELSWITCH", &self.args.db.to_string()]).await?;
@@ -149,12 +150,6 @@ impl Switch<'_> {
                 Some(SwitchPhase::Pausing | SwitchPhase::Closed) | None => "finishing".to_owned(),
             };
             reporter.show(copied_permille.into(), 1000, &text);
-            Ok(())
-        };
-        loop {
-            if let Err(error) = step().await {
-                return error;
-            }
         }
     }
 }

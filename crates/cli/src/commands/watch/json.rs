@@ -1,5 +1,7 @@
 //! `annulet watch --json`: prints the messages of the NameNode's channel unchanged, one per line.
 
+use std::convert::Infallible;
+
 use annulet_net::Backoff;
 
 use crate::admin_client::AdminClient;
@@ -20,10 +22,10 @@ pub(super) async fn run(args: &WatchArgs) -> CliResult {
     let mut namenode = AdminClient::connect_watcher(args).await?;
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
     loop {
-        let mut reported = match follow(args, &mut namenode, &mut backoff).await {
-            CliError::OutputClosed => return Err(CliError::OutputClosed),
-            error => error,
-        };
+        let Err(mut reported) = follow(args, &mut namenode, &mut backoff).await;
+        if reported == CliError::OutputClosed {
+            return Err(reported);
+        }
         tracing::warn!("{reported}; connecting again");
         namenode = loop {
             tokio::time::sleep(backoff.next_wait()).await;
@@ -40,28 +42,25 @@ pub(super) async fn run(args: &WatchArgs) -> CliResult {
 }
 
 /// Follows one connection until it ends, and returns the reason.
-async fn follow(args: &WatchArgs, namenode: &mut AdminClient, backoff: &mut Backoff) -> CliError {
+async fn follow(
+    args: &WatchArgs,
+    namenode: &mut AdminClient,
+    backoff: &mut Backoff,
+) -> CliResult<Infallible> {
     let lost = |error| {
         CliError::Failed(format!("lost the NameNode at {}: {error}", args.admin.namenode()))
     };
-    if let Err(error) = namenode.connection().subscribe(CHANNEL).await {
-        return lost(error);
-    }
+    let connection = namenode.connection();
+    connection.subscribe(CHANNEL).await.map_err(lost)?;
     loop {
-        let push =
-            match tokio::time::timeout(PING_INTERVAL, namenode.connection().next_push()).await {
-                Ok(Ok(push)) => push,
-                Ok(Err(error)) => return lost(error),
-                // A NameNode whose machine is lost closes no connection, and another one may lead by now.
-                Err(_) => match namenode.connection().call(&["PING"]).await {
-                    Ok(_) => continue,
-                    Err(error) => return lost(error),
-                },
-            };
-        let Some(message) = push.as_message() else { continue };
-        backoff.reset();
-        if let Err(error) = print(&String::from_utf8_lossy(&message.payload)) {
-            return error;
+        let Ok(push) = tokio::time::timeout(PING_INTERVAL, connection.next_push()).await else {
+            // A NameNode whose machine is lost closes no connection, and another one may lead by now.
+            connection.call(&["PING"]).await.map_err(lost)?;
+            continue;
+        };
+        if let Some(message) = push.map_err(lost)?.as_message() {
+            backoff.reset();
+            print(&String::from_utf8_lossy(&message.payload))?;
         }
     }
 }
