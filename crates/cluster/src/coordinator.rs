@@ -527,14 +527,13 @@ impl Coordinator {
     /// Whether the node has failed its health check, and stays a member because slots wait for it.
     #[cfg(test)]
     pub(crate) fn has_failed(&self, node: &annulet_ring::NodeRef) -> bool {
-        let member = self.cluster.members.get(&node.id);
-        member.is_some_and(|it| it.node() == node && it.failure_checked_ms.is_some())
+        self.cluster.member(node).is_some_and(|it| it.failure_checked_ms.is_some())
     }
 
     /// Whether the node is a member that this NameNode has no link to.
     #[cfg(test)]
     pub(crate) fn is_unlinked(&self, node: &annulet_ring::NodeRef) -> bool {
-        self.cluster.members.get(&node.id).is_some_and(|it| it.node() == node && it.link.is_none())
+        self.cluster.member(node).is_some_and(|it| it.link.is_none())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use annulet_ring::{NodeRef, Slot, SlotSet};
+use annulet_ring::{Slot, SlotSet};
 
 use super::mover::limits::{BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET};
 use super::planner::next_migration;
@@ -68,7 +68,7 @@ fn check_record(cluster: &Cluster, slot: Slot) {
         "the epoch of slot {slot} has not risen (I3)"
     );
     for (index, node) in record.holders().enumerate() {
-        assert!(is_member(cluster, node), "{node} has slot {slot}, and is no member");
+        assert!(cluster.member(node).is_some(), "{node} has slot {slot}, and is no member");
         assert!(
             record.holders().take(index).all(|it| it != node),
             "{node} has two copies of slot {slot}"
@@ -105,7 +105,7 @@ fn check_targets(cluster: &Cluster, state: &LeaderState, slot: Slot, is_moving: 
 fn check_migrations(cluster: &Cluster, LeaderState { migrations, .. }: &LeaderState) -> SlotSet {
     let batches = migrations.under_way.values();
     for batch in batches.clone() {
-        assert!(is_member(cluster, &batch.target), "the target is no member: {batch:?}");
+        assert!(cluster.member(&batch.target).is_some(), "the target is no member: {batch:?}");
         for record in batch.slots.iter().map(|slot| cluster.slots.get(slot)) {
             assert_eq!(record.owner.as_ref(), Some(&batch.source), "the source is not the owner");
             // A switchover sends no keys, so a target that is not in sync would lose some.
@@ -135,8 +135,4 @@ fn check_migrations(cluster: &Cluster, LeaderState { migrations, .. }: &LeaderSt
     );
     assert_eq!(migrations.done + pending.len(), migrations.total, "the progress is wrong");
     moving
-}
-
-fn is_member(cluster: &Cluster, node: &NodeRef) -> bool {
-    cluster.members.get(&node.id).is_some_and(|member| member.node() == node)
 }

@@ -150,13 +150,8 @@ pub(super) fn promote_where_ownerless(leader: &mut Leader<'_>) {
     }
     let mut promoted = 0;
     for slot in leader.cluster.slots.slots_where(|record| record.owner.is_none()).iter() {
-        let is_up = |node: &&NodeRef| {
-            leader
-                .cluster
-                .members
-                .get(&node.id)
-                .is_some_and(|it| it.node() == *node && it.is_live_holder(slot))
-        };
+        let is_up =
+            |node: &&NodeRef| leader.cluster.member(node).is_some_and(|it| it.is_live_holder(slot));
         let SlotRecord { replicas, .. } = leader.cluster.slots.get(slot);
         let best =
             replicas.iter().filter(is_up).min_by_key(|it| leader.cluster.has_wrong_clock(&it.id));
@@ -199,14 +194,8 @@ pub(crate) fn forget(leader: &mut Leader<'_>, id: &NodeId) -> usize {
 /// Declares a member dead. The slots of which it had the last in-sync copy are reassigned at once: to a stale copy if there is one
 /// and `accepts_stale`, else empty. Its migrations are void. Returns the number of those slots.
 fn declare_dead(leader: &mut Leader<'_>, id: &NodeId, reason: &str, accepts_stale: bool) -> usize {
-    let Some(member) = leader.cluster.members.remove(id) else { return 0 };
+    let Some(member) = remove_dead_member(leader, id) else { return 0 };
     let node = member.node().clone();
-    if let Some(link) = member.link {
-        leader.cluster.links.remove(&link);
-        leader.cluster.then(Effect::CloseLink(link));
-    }
-    leader.cluster.remove_member(&DepartedNode::dead(&member.info));
-    leader.abort_migrations_of(&node);
     let mut lost = release_copies(leader, &node);
     let last_copies = lost.len();
     if accepts_stale {
@@ -218,18 +207,24 @@ fn declare_dead(leader: &mut Leader<'_>, id: &NodeId, reason: &str, accepts_stal
     last_copies
 }
 
+/// Removes a member as dead, closes its link, and aborts its migrations. The records of its slots still name it.
+fn remove_dead_member(leader: &mut Leader<'_>, id: &NodeId) -> Option<Member> {
+    let member = leader.cluster.members.remove(id)?;
+    if let Some(link) = member.link {
+        leader.cluster.links.remove(&link);
+        leader.cluster.then(Effect::CloseLink(link));
+    }
+    leader.cluster.remove_member(&DepartedNode::dead(&member.info));
+    leader.abort_migrations_of(member.node());
+    Some(member)
+}
+
 /// Removes a dead process before a new one takes its id (R9). The new one inherits the copies on its disk, and replicas take over the old
 /// one's slots. The new process gets the slots without a copy, empty, under higher epochs.
 pub(crate) fn remove_predecessor(leader: &mut Leader<'_>, registration: &Registration) {
     begin_absence(leader, &registration.node.id);
-    let Some(member) = leader.cluster.members.remove(&registration.node.id) else { return };
+    let Some(member) = remove_dead_member(leader, &registration.node.id) else { return };
     let old = member.node().clone();
-    if let Some(old_link) = member.link {
-        leader.cluster.links.remove(&old_link);
-        leader.cluster.then(Effect::CloseLink(old_link));
-    }
-    leader.cluster.remove_member(&DepartedNode::dead(&member.info));
-    leader.abort_migrations_of(&old);
     let inherited = inherit_copies(leader, &member, registration);
     let mut slots = release_copies(leader, &old);
     let last_copies = slots.len();

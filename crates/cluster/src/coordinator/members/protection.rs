@@ -1,6 +1,6 @@
 //! Keeps track of the [protected slots](crate::protection) of each member. The stored set is never smaller than the true one.
 
-use annulet_ring::{NodeId, NodeRef};
+use annulet_ring::NodeId;
 
 use super::failure_detector::note_sign_of_life;
 use crate::coordinator::state::Cluster;
@@ -29,11 +29,8 @@ pub(crate) fn record_protection(
 
 /// Records what a member has heard from the members whose leases it has renewed.
 pub(crate) fn record_renewals(cluster: &mut Cluster, now_ms: u64, report: &RenewalReport) {
-    let is_member = |cluster: &Cluster, node: &NodeRef| {
-        cluster.members.get(&node.id).is_some_and(|it| it.node() == node)
-    };
     for (node, protection) in &report.renewed {
-        if !is_member(cluster, node) {
+        if cluster.member(node).is_none() {
             continue;
         }
         record_protection(cluster, &node.id, *protection, false);

@@ -252,9 +252,7 @@ fn adopt_reports(leader: &mut Leader<'_>, Rebuild { known, settings, timelines, 
     let mut has_all_owners = true;
     leader.skip_epochs(EPOCHS_SKIPPED_BY_REBUILD);
     for (slot, mut record) in known {
-        let lives = |node: &NodeRef| {
-            leader.cluster.members.get(&node.id).is_some_and(|it| it.node() == node)
-        };
+        let lives = |node: &NodeRef| leader.cluster.member(node).is_some();
         record.owner.take_if(|owner| !lives(owner));
         has_all_owners &=
             record.owner.as_ref().is_some_and(|it| leader.cluster.members[&it.id].link.is_some());

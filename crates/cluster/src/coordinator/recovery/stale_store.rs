@@ -91,7 +91,7 @@ pub(crate) fn stale_store_evidence(
 
 /// Whether the registering process is a member.
 pub(super) fn is_from_member(cluster: &Cluster, registration: &Registration) -> bool {
-    cluster.members.get(&registration.node.id).is_some_and(|it| *it.node() == registration.node)
+    cluster.member(&registration.node).is_some()
 }
 
 /// Whether a node without a data directory has a version from an earlier NameNode that the store lacked at this start. The store

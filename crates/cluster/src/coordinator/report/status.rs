@@ -258,12 +258,8 @@ pub(crate) fn slots_assigned(cluster: &Cluster, phase: &Phase) -> usize {
         }
         // The owners that have kept running serve as before.
         Phase::Rebuilding(rebuild) => {
-            let is_linked = |node: &NodeRef| {
-                cluster
-                    .members
-                    .get(&node.id)
-                    .is_some_and(|it| it.node() == node && it.link.is_some())
-            };
+            let is_linked =
+                |node: &NodeRef| cluster.member(node).is_some_and(|it| it.link.is_some());
             rebuild.known.values().filter(|it| it.owner.as_ref().is_some_and(is_linked)).count()
         }
     }

@@ -90,8 +90,7 @@ impl StatusRequests {
         }
         let PendingStatusRequest { request, silent, .. } = self.0.swap_remove(index);
         // Members that were declared dead or have left meanwhile do not count.
-        let is_member =
-            |node: &&NodeRef| cluster.members.get(&node.id).is_some_and(|it| it.node() == *node);
+        let is_member = |node: &&NodeRef| cluster.member(node).is_some();
         let silent: Vec<&str> = silent.iter().filter(is_member).map(|it| it.id.as_str()).collect();
         let problem = (!silent.is_empty()).then(|| {
             let members = cluster.members.len();

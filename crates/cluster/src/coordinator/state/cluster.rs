@@ -137,6 +137,11 @@ impl Cluster {
         &self.ring
     }
 
+    /// Returns the member that is this very process, and not another incarnation with its id.
+    pub(crate) fn member(&self, node: &NodeRef) -> Option<&Member> {
+        self.members.get(&node.id).filter(|member| member.node() == node)
+    }
+
     /// Returns the standing of a node; `None` if it is no member.
     pub(crate) fn standing(&self, id: &NodeId) -> Option<Standing> {
         self.members.get(id).map(Member::standing)
@@ -295,7 +300,7 @@ impl Cluster {
     /// Stores and publishes the present data of a member.
     pub(crate) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
         self.output.changed_members.insert(info.node.id.clone());
-        let member = self.members.get(&info.node.id).filter(|member| *member.node() == info.node);
+        let member = self.member(&info.node);
         let known = member.map_or_else(|| StoredMember::new(info.clone()), Member::stored);
         self.persist(Decision::MemberPut(StoredMember { info: info.clone(), stay, ..known }));
     }

@@ -118,12 +118,8 @@ impl<'a> Leader<'a> {
 
     /// Sets the record of a slot in which a holder was replaced or removed. The slot waits unless another holder runs with it.
     pub(crate) fn decide_holders(&mut self, slot: Slot, record: SlotRecord) {
-        let is_live = |node: &NodeRef| {
-            self.cluster
-                .members
-                .get(&node.id)
-                .is_some_and(|it| it.node() == node && it.is_live_holder(slot))
-        };
+        let is_live =
+            |node: &NodeRef| self.cluster.member(node).is_some_and(|it| it.is_live_holder(slot));
         let waiting_since = (!record.holders().any(is_live)).then(|| record.effective_epoch());
         self.invalidate_plan();
         let epoch = self.next_epoch(slot);
