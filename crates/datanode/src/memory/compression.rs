@@ -402,11 +402,10 @@ impl CompressionWork {
 
 /// Compresses whenever that is due, until the node stops.
 pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
-    let mut stop = lifecycle.stop.subscribe();
     loop {
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = lifecycle.stopped() => return,
             () = memory.compression.wake.notified() => {}
         }
         // Until its first configuration, a node does not know which policy CONFIG SET has chosen.
@@ -419,7 +418,7 @@ pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
                 .for_each(|mut guard| guard.entries().compress_all());
             continue;
         }
-        while !*stop.borrow() && memory.compression.work.lock().step(memory, task::pace) {
+        while !lifecycle.is_stopped() && memory.compression.work.lock().step(memory, task::pace) {
             tokio::task::yield_now().await;
         }
     }

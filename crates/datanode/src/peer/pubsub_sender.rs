@@ -33,7 +33,6 @@ const TICK_MS: u64 = 100;
 /// this node stops.
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     let mut changes = node.slots.state_changes();
-    let mut stop = node.lifecycle.stop.subscribe();
     // Dropping the set ends its tasks.
     let mut tasks = tokio::task::JoinSet::new();
     let mut started = 0;
@@ -53,7 +52,7 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
         }
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             _ = changes.changed() => {}
             Some(_) = tasks.join_next() => {}
         }

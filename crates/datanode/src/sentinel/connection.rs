@@ -39,10 +39,9 @@ pub(crate) async fn serve(sentinel: Arc<Sentinel>, stream: DetachedTcpStream) {
     let Ok(stream) = stream.attach() else { return };
     let Ok(peer) = stream.peer_addr() else { return };
     let client = peer.ip().to_canonical();
-    let mut stop = sentinel.node.lifecycle.stop.subscribe();
     tokio::select! {
         biased;
-        _ = stop.wait_for(|stop| *stop) => {}
+        () = sentinel.node.lifecycle.stopped() => {}
         _ = converse(&sentinel, stream, client) => {}
     }
 }

@@ -74,10 +74,9 @@ impl Sentinel {
         sentinel.refresh();
         let running = Arc::clone(&sentinel);
         let tasks = async move |_| {
-            let mut stop = running.node.lifecycle.stop.subscribe();
             tokio::select! {
                 biased;
-                _ = stop.wait_for(|stop| *stop) => {}
+                () = running.node.lifecycle.stopped() => {}
                 () = running.follow_cluster() => {}
                 () = running.store_assignments() => {}
             }

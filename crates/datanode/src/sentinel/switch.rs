@@ -47,10 +47,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Switches the clients that have to leave this node and forgets those that do not use it, until the node stops.
 pub(crate) async fn switch_clients(node: Arc<Node>) {
-    let mut stop = node.lifecycle.stop.subscribe();
     tokio::select! {
         biased;
-        _ = stop.wait_for(|stop| *stop) => {}
+        () = node.lifecycle.stopped() => {}
         () = follow_topology(&node) => {}
         () = forget_idle_clients(&node) => {}
     }

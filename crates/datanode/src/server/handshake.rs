@@ -191,7 +191,6 @@ async fn greet(
     caller: IpAddr,
     permit: Permit,
 ) -> Result<Option<(Socket, PeerGreeting)>, PeerPortError> {
-    let mut stop = node.lifecycle.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, acceptor, stream)) => {
             greeting.map_err(|_| PeerPortError::Timeout)?
@@ -200,7 +199,7 @@ async fn greet(
             REVOKED.log(|suppressed| tracing::warn!(%caller, suppressed, "more than {UNAUTHENTICATED_MAX} unauthenticated connections to the peer port; closed the oldest"));
             Ok(None)
         }
-        _ = stop.wait_for(|stop| *stop) => Ok(None),
+        () = node.lifecycle.stopped() => Ok(None),
     }
 }
 

@@ -78,6 +78,26 @@ impl Lifecycle {
         self.is_loading.load(Relaxed)
     }
 
+    /// Returns whether the node has been told to stop.
+    pub(crate) fn is_stopped(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    /// Waits until the node stops.
+    pub(crate) async fn stopped(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.stop.subscribe().wait_for(|stop| *stop).await;
+    }
+
+    /// Runs `work`, and drops it when the node stops. Returns `None` in that case.
+    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.stopped() => None,
+            output = work => Some(output),
+        }
+    }
+
     /// Stops the node. Its clients still get the replies that are under way.
     pub(crate) fn halt(&self, clients: &Clients) {
         self.stop.send_replace(true);

@@ -73,10 +73,9 @@ impl LocalSlots {
     /// Waits until the node has joined a cluster and has a keyspace. Returns false if the node stops first.
     pub(crate) async fn joined(&self, lifecycle: &Lifecycle) -> bool {
         let mut changes = self.changes();
-        let mut stop = lifecycle.stop.subscribe();
         tokio::select! {
             _ = changes.wait_for(|_| self.has_keyspace()) => true,
-            _ = stop.wait_for(|stop| *stop) => false,
+            () = lifecycle.stopped() => false,
         }
     }
 

@@ -81,7 +81,6 @@ pub(crate) async fn run(
     let control_link = &node.network.control_link;
     let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
     let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut told = String::new();
     let mut linked_address = None;
     if let Err(error) = persistence::load(&node).await {
@@ -103,7 +102,7 @@ pub(crate) async fn run(
         };
         let ended = tokio::select! {
             ended = link.run() => ended,
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
         };
         node.network.config_changes.link_lost();
         *node.lifecycle.health.verdict.lock() = None;
@@ -154,7 +153,7 @@ pub(crate) async fn run(
         }
         tokio::select! {
             () = tokio::time::sleep(backoff.next_wait()) => {}
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
         }
     }
 }

@@ -25,11 +25,8 @@ const USERS_FILE: &str = "users";
 pub(crate) async fn start(node: &Arc<Node>) {
     let node = Arc::clone(node);
     let task = tokio::spawn(async move {
-        let mut stop = node.lifecycle.stop.subscribe();
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stop| *stop) => {}
-            () = store(&node) => acl::warn_if_overridden(&node.acl, &node.settings.initial),
+        if node.lifecycle.until_stopped(store(&node)).await.is_some() {
+            acl::warn_if_overridden(&node.acl, &node.settings.initial);
         }
     });
     let _ = tokio::time::timeout(START_TIMEOUT, task).await;
@@ -84,14 +81,13 @@ pub(crate) fn recall_users(node: &Node) {
 pub(crate) async fn remember_users(node: Arc<Node>) {
     static LOG: LogRateLimiter = LogRateLimiter::new();
     let Some(directory) = &node.settings.initial.data_dir else { return };
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut changes = node.slots.changes();
     // The users have the version 0 until the cluster stores some.
     let mut written_version = 0;
     loop {
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             _ = changes.wait_for(|_| node.acl.users().version != written_version) => {}
         }
         let users = node.acl.users();

@@ -52,11 +52,10 @@ pub(crate) async fn request(node: &Node, stay: bool) {
 /// Accepts drain connections until the node stops.
 pub(crate) async fn listen(node: Arc<Node>, listener: TcpListener) {
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
-    let mut stop = node.lifecycle.stop.subscribe();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
         };
         let Ok((stream, peer)) = accepted else {
             tokio::time::sleep(PROGRESS_INTERVAL).await;

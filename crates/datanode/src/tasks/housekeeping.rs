@@ -48,7 +48,6 @@ pub(crate) async fn run(node: Arc<Node>) {
     if !node.slots.joined(&node.lifecycle).await {
         return;
     }
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut round = 0;
@@ -66,7 +65,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
         }
         let peers = node.topology.view().members().len().saturating_sub(1);
         node.memory.update_budget(|inputs| inputs.peers = peers as u64);

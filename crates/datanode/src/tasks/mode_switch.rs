@@ -49,7 +49,6 @@ const PAUSE_TIMEOUT_MS: u64 = 1500;
 /// Runs until the node stops. It waits for slot locks, so it must not run on the control thread.
 pub(crate) async fn run(node: Arc<Node>) {
     let worker = Worker::without_clients();
-    let mut stop = node.lifecycle.stop.subscribe();
     let work = async {
         loop {
             let switch = tokio::select! {
@@ -60,11 +59,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             take_part(&node, Peers::new(&node, &worker), switch).await;
         }
     };
-    tokio::select! {
-        biased;
-        _ = stop.wait_for(|stop| *stop) => {}
-        () = work => {}
-    }
+    node.lifecycle.until_stopped(work).await;
 }
 
 /// Does this node's part of one attempt, until the NameNode has committed or aborted it.

@@ -36,14 +36,13 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     let peers = Peers::new(&node, &worker);
     let cache = &node.network.near_cache;
     let leases = &node.slots.read_leases;
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut tick = pin!(sleep(Duration::ZERO));
     let mut announcement: Option<JoinHandle<()>> = None;
     let mut awaited_recalls = false;
     loop {
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             () = &mut tick, if cache.bytes_max() > 0 || leases.is_used() => {
                 tick.set(sleep(Duration::from_millis(TICK_MS)));
                 renew(&node, peers);

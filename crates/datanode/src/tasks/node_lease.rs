@@ -68,7 +68,6 @@ pub(super) fn extend(node: &Node, sent_ms: u64) {
 
 /// Keeps the lease valid for as long as that is possible, until the node stops. Must be called inside the control runtime.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut peers = PeerRequests::default();
@@ -76,7 +75,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             _ = ticks.tick() => outage.tick(&node),
             () = node.durability.protection.awaited.notified() => {
                 node.network.heartbeat_requested.notify_one();
@@ -234,7 +233,7 @@ pub(crate) async fn grant(node: &Node, mut socket: Socket, member: &NodeRef) {
 fn renew_for(node: &Node, member: &NodeRef, request: RenewalRequest) -> bool {
     // A process that stops, or is no member any more, could not tell the NameNode.
     let view = node.topology.view();
-    if *node.lifecycle.stop.borrow() || !view.knows(&node.topology.me()) || !view.knows(member) {
+    if node.lifecycle.is_stopped() || !view.knows(&node.topology.me()) || !view.knows(member) {
         return false;
     }
     let mut renewals = node.network.lease.peer_renewals.lock();

@@ -28,7 +28,6 @@ pub(crate) async fn run(node: Arc<Node>) {
     if !node.slots.joined(&node.lifecycle).await {
         return;
     }
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut active_at = clock::boot_millis();
     let mut woken_at = active_at;
     let mut reclaimer = Reclaimer {
@@ -48,7 +47,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             () = tokio::time::sleep(notify::until(woken_at + pause.as_millis() as u64)) => {}
             () = node.memory.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
             () = node.clients.large_requests() => {}

@@ -47,7 +47,6 @@ const PROMOTION_POLL_MS: u64 = 5;
 /// Starts the sender of each new stream and completes promotions, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut changes = node.slots.state_changes();
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
     let mut started = 0;
     loop {
@@ -77,7 +76,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             _ = changes.changed() => {}
             // A pending timer costs the worker time whenever it parks.
             () = tokio::time::sleep(notify::until(wake_ms)), if needs_timer => {}

@@ -78,7 +78,7 @@ struct Watchdog {
 pub(crate) async fn run(node: Arc<Node>) {
     let mut watchdog = Watchdog::default();
     let mut measured_ms = clock::boot_millis();
-    while !*node.lifecycle.stop.borrow() {
+    while !node.lifecycle.is_stopped() {
         tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
         let now_ms = clock::boot_millis();
         let report = watchdog.measure(&node, now_ms.saturating_sub(measured_ms));

@@ -14,8 +14,7 @@ pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
     if !memory.slots.joined(lifecycle).await {
         return;
     }
-    let mut stop = lifecycle.stop.subscribe();
-    while !*stop.borrow() {
+    while !lifecycle.is_stopped() {
         let is_awaited = spill.has_waiters.load(SeqCst);
         let mut has_worked = spill.select_batch(memory) > 0;
         if is_awaited {
@@ -35,7 +34,7 @@ pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
             && spill.lacks_candidates_below_bytes.load(Relaxed) == 0;
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => {}
+            () = lifecycle.stopped() => {}
             () = spill.wake.notified() => {}
             () = tokio::time::sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
         }

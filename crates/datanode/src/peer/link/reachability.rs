@@ -57,7 +57,6 @@ pub(crate) async fn open(
 /// Keeps testing the connections to the members that this node has had trouble with, or that the NameNode (the cluster's coordinator)
 /// suspects to be unreachable. Returns when this node stops.
 pub(crate) async fn retry(node: Arc<Node>) {
-    let mut stop = node.lifecycle.stop.subscribe();
     // The attempts run side by side, so that a silent member delays none of the others. Dropping the set ends them.
     let mut attempts = JoinSet::new();
     let mut under_way = BTreeSet::new();
@@ -85,7 +84,7 @@ pub(crate) async fn retry(node: Arc<Node>) {
         }
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             Some(Ok(tried)) = attempts.join_next() => drop(under_way.take(&tried)),
             () = node.network.unreachable.some.notified() => {}
         }
@@ -115,7 +114,7 @@ pub(crate) async fn echo(mut socket: Socket) {
 /// cluster's coordinator).
 pub(crate) fn note_unreachable(node: &Node, member: &MemberInfo, reason: &str) {
     // A node that has left or was declared dead is not reported.
-    let is_relevant = !*node.lifecycle.stop.borrow() && node.topology.view().knows(&member.node);
+    let is_relevant = !node.lifecycle.is_stopped() && node.topology.view().knows(&member.node);
     if is_relevant && node.network.unreachable.add(member, reason) {
         node.network.heartbeat_requested.notify_one();
     }

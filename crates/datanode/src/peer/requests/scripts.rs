@@ -288,7 +288,7 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
 pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
     let peers = Peers::new(&node, &worker);
     let mut remaining = peers.others();
-    while !remaining.is_empty() && !*node.lifecycle.stop.borrow() {
+    while !remaining.is_empty() && !node.lifecycle.is_stopped() {
         for member in std::mem::take(&mut remaining) {
             if node.topology.view().is_in_service(&member.node)
                 && copy_from(&node, peers, &member).await.is_none()

@@ -123,7 +123,7 @@ pub(crate) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegi
         let databases = registrations.chunk_by(|one, other| one.db == other.db);
         for chunk in databases.flat_map(|database| database.chunks(chunked::KEYS_MAX)) {
             while send(&shared, &UNWATCH_KEYS, chunk).await.is_err()
-                && !*shared.node.lifecycle.stop.borrow()
+                && !shared.node.lifecycle.is_stopped()
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

@@ -39,12 +39,7 @@ pub(crate) fn serves_clients(node: &Node) -> bool {
 
 /// Stops the node after a drain, and then sets `ended`.
 pub(crate) async fn run(node: Arc<Node>, ended: watch::Sender<bool>) {
-    let mut stop = node.lifecycle.stop.subscribe();
-    tokio::select! {
-        biased;
-        _ = stop.wait_for(|stop| *stop) => {}
-        () = leave(&node) => {}
-    }
+    node.lifecycle.until_stopped(leave(&node)).await;
     node.migration.sockets.retain(|_| false);
     node.lifecycle.halt(&node.clients);
     until_none(GRACE_TIMEOUT, || node.clients.count()).await;

@@ -117,7 +117,7 @@ async fn query_until_decided(node: &Node, attempt: AttemptId, mut slots: Vec<Slo
     loop {
         let view = node.topology.view();
         slots.retain(|group| group.slots.iter().any(|slot| view.epoch(slot) <= group.epoch));
-        if slots.is_empty() || *node.lifecycle.stop.borrow() {
+        if slots.is_empty() || node.lifecycle.is_stopped() {
             return;
         }
         // The NameNode changes only slots that this node owns at the named epoch. At worst that aborts a later attempt, which the
@@ -152,7 +152,6 @@ impl SourceTask<'_> {
             MigrationSource::new(self.attempt, target, clock::boot_millis(), &mut effects);
         let mut control_link = node.network.control_link.subscribe();
         let mut changes = node.slots.changes();
-        let mut stop = node.lifecycle.stop.subscribe();
         loop {
             for effect in std::mem::take(&mut effects) {
                 if let Some(event) = self.perform(effect).await {
@@ -186,7 +185,7 @@ impl SourceTask<'_> {
                     _ = control_link.changed(), if !is_in_doubt => {
                         failed(ExportError::NameNodeLost)
                     }
-                    _ = stop.wait_for(|stop| *stop) => return,
+                    () = node.lifecycle.stopped() => return,
                 }
             };
             batch.step(clock::boot_millis(), event, &mut effects);

@@ -111,7 +111,6 @@ struct SwitchoverSlot {
 impl Importer<'_> {
     async fn serve(&mut self, socket: &mut Socket) -> Result<(), ImportError> {
         let mut parser = RequestParser::new(LIMITS);
-        let mut stop = self.node.lifecycle.stop.subscribe();
         let mut taken_bytes = 0;
         loop {
             let missing = match parser.parse(&socket.input)? {
@@ -156,7 +155,7 @@ impl Importer<'_> {
                 () = tokio::time::sleep(SILENCE_MAX), if self.is_learning() => {
                     return Err(ImportError::SourceSilent);
                 }
-                _ = stop.wait_for(|stop| *stop) => return Ok(()),
+                () = self.node.lifecycle.stopped() => return Ok(()),
             }
         }
     }

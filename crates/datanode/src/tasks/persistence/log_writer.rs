@@ -73,7 +73,6 @@ struct Writer<'a> {
 /// Writes the log until the node stops.
 pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Receiver<Rotation>) {
     let Some(queue) = node.durability.log() else { return };
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut syncs = SyncState {
         begun: log.position(),
         unsynced_since_ms: clock::boot_millis(),
@@ -124,11 +123,7 @@ pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Re
             });
         }
     };
-    tokio::select! {
-        biased;
-        _ = stop.wait_for(|stop| *stop) => {}
-        () = work => {}
-    }
+    node.lifecycle.until_stopped(work).await;
 }
 
 impl SyncState {

@@ -53,7 +53,6 @@ const LARGE_SLOT_SHARE: u64 = 64;
 /// Writes a snapshot whenever one is requested or the log has grown, until the node stops.
 pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
     let Some(persistence) = &node.durability.persistence else { return };
-    let mut stop = node.lifecycle.stop.subscribe();
     let work = async {
         let mut measured_at = None;
         let mut retry_ms = 0;
@@ -89,11 +88,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
             }
         }
     };
-    tokio::select! {
-        biased;
-        _ = stop.wait_for(|stop| *stop) => {}
-        () = work => {}
-    }
+    node.lifecycle.until_stopped(work).await;
 }
 
 fn measure(persistence: &Persistence) -> DiskUsage {
@@ -177,11 +172,9 @@ async fn write_all(
         // The thread inherits the low priority. If it cannot be started, the other writers take its files.
         let spawned = task::thread("annulet-snapshot", move || async move {
             let Some(persistence) = &node.durability.persistence else { return };
-            let mut stop = node.lifecycle.stop.subscribe();
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => {}
-                outcome = snapshot.write_files(&node, persistence, number) => drop(sender.send(outcome)),
+            let write = snapshot.write_files(&node, persistence, number);
+            if let Some(outcome) = node.lifecycle.until_stopped(write).await {
+                drop(sender.send(outcome));
             }
         });
         spawned.ok().map(|()| outcome)

@@ -29,7 +29,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 /// Renews the leases of all streams until the node stops. Must be called inside the control runtime.
 pub(crate) async fn renew_all(node: Arc<Node>) {
     let mut changes = node.slots.state_changes();
-    let mut stop = node.lifecycle.stop.subscribe();
     // Dropping the set ends its tasks.
     let mut tasks = tokio::task::JoinSet::new();
     let mut started = 0;
@@ -39,7 +38,7 @@ pub(crate) async fn renew_all(node: Arc<Node>) {
         }
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => return,
+            () = node.lifecycle.stopped() => return,
             _ = changes.changed() => {}
             Some(_) = tasks.join_next() => {}
         }
@@ -81,7 +80,7 @@ pub(crate) async fn grant(node: &Node, mut socket: Socket, owner: &NodeRef) {
     let me = node.topology.me();
     while let Some(request) = next_frame(&mut socket).await
         && node.topology.me() == me
-        && !*node.lifecycle.stop.borrow()
+        && !node.lifecycle.is_stopped()
         && node.durability.replica.grants.lock().grant(
             clock::boot_millis(),
             owner,

@@ -41,11 +41,10 @@ const YIELD_AFTER_BYTES: usize = 256 * 1024;
 pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
     let me = node.topology.me();
     let mut receiver = Receiver { node, me, owner, socket, last_refusal: None };
-    let mut stop = node.lifecycle.stop.subscribe();
     let ended = tokio::select! {
         biased;
         ended = receiver.receive() => ended,
-        _ = stop.wait_for(|stop| *stop) => Ok(()),
+        () = node.lifecycle.stopped() => Ok(()),
     };
     if let Err(reason) = ended {
         tracing::debug!(owner = %receiver.owner, %reason, "a replication stream from another node ended");

@@ -39,7 +39,6 @@ const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 /// Sends a stream until it is closed or the node stops.
 pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
     let unanswered = AckTimer::default();
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut sender = Sender {
         node: &node,
         stream: &stream,
@@ -54,7 +53,7 @@ pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
         biased;
         () = sender.run() => {}
         () = watch_replica(&node, &stream, &unanswered) => {}
-        _ = stop.wait_for(|stop| *stop) => {}
+        () = node.lifecycle.stopped() => {}
     }
 }
 
