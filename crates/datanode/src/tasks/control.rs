@@ -3,6 +3,8 @@
 mod heartbeats;
 mod wire;
 
+use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,7 +24,7 @@ use annulet_resp::Limits;
 use annulet_ring::SlotSet;
 use annulet_store::DetachedEntries;
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use self::heartbeats::Heartbeats;
 use self::wire::{prove, receive, send};
@@ -72,34 +74,34 @@ enum DisconnectReason {
     Left,
 }
 
+/// The end of a link that is worth another attempt.
+fn broken(reason: impl ToString) -> DisconnectReason {
+    DisconnectReason::Broken(reason.to_string())
+}
+
+impl From<io::Error> for DisconnectReason {
+    fn from(error: io::Error) -> Self {
+        broken(error)
+    }
+}
+
 /// Keeps the link up until the node leaves or stops.
-pub(crate) async fn run(
-    node: Arc<Node>,
-    mut queue: mpsc::Receiver<ToNameNode>,
-    job_thread: JobThread,
-) {
+pub(crate) async fn run(node: Arc<Node>, queue: mpsc::Receiver<ToNameNode>, job_thread: JobThread) {
     let control_link = &node.network.control_link;
-    let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
-    let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
+    let mut link = ControlLink {
+        node: &node,
+        job_thread: &job_thread,
+        queue,
+        backoff: Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS),
+        command_rate: RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis()),
+        linked_address: None,
+    };
     let mut told = String::new();
-    let mut linked_address = None;
     if let Err(error) = persistence::load(&node).await {
         control_link.send_replace(ControlLinkState::DiskFailed(error.to_string()));
         return;
     }
     loop {
-        let queue = &mut queue;
-        let backoff = &mut backoff;
-        let command_rate = &mut command_rate;
-        let link = ControlLink {
-            node: &node,
-            job_thread: &job_thread,
-            queue,
-            control_link,
-            backoff,
-            command_rate,
-            linked_address: &mut linked_address,
-        };
         let ended = tokio::select! {
             ended = link.run() => ended,
             () = node.lifecycle.stopped() => return,
@@ -152,7 +154,7 @@ pub(crate) async fn run(
             told = reason;
         }
         tokio::select! {
-            () = tokio::time::sleep(backoff.next_wait()) => {}
+            () = tokio::time::sleep(link.backoff.next_wait()) => {}
             () = node.lifecycle.stopped() => return,
         }
     }
@@ -161,12 +163,11 @@ pub(crate) async fn run(
 struct ControlLink<'a> {
     node: &'a Arc<Node>,
     job_thread: &'a JobThread,
-    queue: &'a mut mpsc::Receiver<ToNameNode>,
-    control_link: &'a watch::Sender<ControlLinkState>,
-    backoff: &'a mut Backoff,
-    command_rate: &'a mut RateMeter,
+    queue: mpsc::Receiver<ToNameNode>,
+    backoff: Backoff,
+    command_rate: RateMeter,
     /// The address of the NameNode that has last accepted this process.
-    linked_address: &'a mut Option<SocketAddr>,
+    linked_address: Option<SocketAddr>,
 }
 
 /// The result of a configuration that is being applied.
@@ -175,29 +176,26 @@ type Reader = FrameReader<ReadHalf<Stream>>;
 type Writer = FrameWriter<WriteHalf<Stream>>;
 
 impl ControlLink<'_> {
-    async fn run(mut self) -> DisconnectReason {
-        match self.open().await {
-            Ok((reader, mut writer, mut heartbeats)) => {
-                tracing::info!(namenode = %self.node.settings.initial.namenode, node = %self.node.topology.me(), "registered with the NameNode");
-                self.backoff.reset();
-                self.control_link.send_replace(ControlLinkState::Linked);
-                let ended = self.serve(reader, &mut writer, &mut heartbeats).await;
-                // Otherwise the NameNode would take the close for the end of this process. If this heartbeat cannot be sent, the link
-                // is broken or silent, and then its close proves nothing either.
-                if !matches!(ended, DisconnectReason::Left) {
-                    let last = heartbeats.next(self.node, self.command_rate, true);
-                    let _ =
-                        tokio::time::timeout(LAST_WRITE_TIMEOUT, send(&mut writer, &last)).await;
-                }
-                ended
-            }
-            Err(ended) => ended,
+    async fn run(&mut self) -> DisconnectReason {
+        let (reader, mut writer, mut heartbeats) = match self.open().await {
+            Ok(opened) => opened,
+            Err(ended) => return ended,
+        };
+        tracing::info!(namenode = %self.node.settings.initial.namenode, node = %self.node.topology.me(), "registered with the NameNode");
+        self.backoff.reset();
+        self.node.network.control_link.send_replace(ControlLinkState::Linked);
+        let Err(ended) = self.serve(reader, &mut writer, &mut heartbeats).await;
+        // Otherwise the NameNode would take the close for the end of this process. If this heartbeat cannot be sent, the link
+        // is broken or silent, and then its close proves nothing either.
+        if !matches!(ended, DisconnectReason::Left) {
+            let last = heartbeats.next(self.node, &mut self.command_rate, true);
+            let _ = tokio::time::timeout(LAST_WRITE_TIMEOUT, send(&mut writer, &last)).await;
         }
+        ended
     }
 
     /// Connects, registers, and applies the whole configuration.
     async fn open(&mut self) -> Result<(Reader, Writer, Heartbeats), DisconnectReason> {
-        let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let disk = self.disk_report().await?;
         let stream = leader::connect(
             &self.node.settings.initial.namenode,
@@ -205,7 +203,7 @@ impl ControlLink<'_> {
             CONNECT_TIMEOUT,
         )
         .await
-        .map_err(|error| broken(&error))?;
+        .map_err(broken)?;
         if let Some(reason) = self.unreachable_address_reason(stream.tcp()) {
             return Err(DisconnectReason::Refused(reason));
         }
@@ -222,7 +220,7 @@ impl ControlLink<'_> {
         let caller = ClientHandshake::new(secret, self.node.topology.proven_identity());
         let proved =
             tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
-        let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
+        let proved = proved.await.map_err(|_| broken("it does not answer the challenge"))?;
         proved.map_err(|ended| match ended {
             DisconnectReason::Refused(reason) => {
                 DisconnectReason::Refused(self.node.settings.initial.advise(reason))
@@ -231,10 +229,9 @@ impl ControlLink<'_> {
         })?;
         let sent_ms = clock::boot_millis();
         send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect, local_ip)))
-            .await
-            .map_err(|error| broken(&error))?;
+            .await?;
         let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
-        match welcome.map_err(|_| broken(&"it does not answer the registration"))?? {
+        match welcome.map_err(|_| broken("it does not answer the registration"))?? {
             ToNode::Welcome { cluster_id, hash_seed, heartbeat_ms, config, .. } => {
                 if self.node.topology.cluster_id().is_some_and(|ours| *ours != cluster_id) {
                     return Err(DisconnectReason::Refused(format!(
@@ -247,16 +244,14 @@ impl ControlLink<'_> {
                 // The NameNode sends no configuration when it has lost its own: it asks the nodes for theirs.
                 if let Some(config) = config {
                     let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
-                    self.node.memory.lazy_free.free(applied.map_err(|error| broken(&error))?);
+                    self.node.memory.lazy_free.free(applied.map_err(broken)?);
                 }
                 node_lease::extend(self.node, sent_ms);
-                *self.linked_address = address;
+                self.linked_address = address;
                 Ok((reader, writer, Heartbeats::new(heartbeat_ms)))
             }
             ToNode::Refused { refusal, reason } => Err(self.refused(refusal, reason)),
-            other => {
-                Err(broken(&format!("it answered the registration with {}", other.encode().0)))
-            }
+            other => Err(broken(format!("it answered the registration with {}", other.encode().0))),
         }
     }
 
@@ -277,7 +272,9 @@ impl ControlLink<'_> {
                 }
                 DisconnectReason::Broken(format!("this node has stopped serving: {reason}"))
             }
-            Refusal::DataLoss if *self.control_link.borrow() != ControlLinkState::New => {
+            Refusal::DataLoss
+                if *self.node.network.control_link.borrow() != ControlLinkState::New =>
+            {
                 DisconnectReason::Diverged(reason)
             }
             Refusal::OtherCluster
@@ -375,21 +372,16 @@ impl ControlLink<'_> {
         mut reader: Reader,
         writer: &mut Writer,
         heartbeats: &mut Heartbeats,
-    ) -> DisconnectReason {
+    ) -> Result<Infallible, DisconnectReason> {
         let mut ticks = tokio::time::interval(Duration::from_millis(heartbeats.interval_ms));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut heard_at = clock::boot_millis();
-        let ended = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let leave = self.node.lifecycle.drain.borrow().pending_request();
-        if let Some(leave) = leave
-            && let Err(error) = send(writer, &leave).await
-        {
-            return ended(&error);
+        if let Some(leave) = leave {
+            send(writer, &leave).await?;
         }
         for request in self.in_doubt_queries().await {
-            if let Err(error) = send(writer, &request).await {
-                return ended(&error);
-            }
+            send(writer, &request).await?;
         }
         // Configurations are applied one at a time and in order. Heartbeats go on meanwhile.
         let mut applying: Option<PendingConfig> = None;
@@ -399,59 +391,46 @@ impl ControlLink<'_> {
             tokio::select! {
                 message = receive(&mut reader), if applying.is_none() && listing.is_none() => {
                     heard_at = clock::boot_millis();
-                    match message {
-                        Ok(ToNode::Config(config)) => applying = Some(self.configure(config)),
-                        Ok(ToNode::ListRestored) => listing = Some(self.list_restored()),
-                        Ok(message) => if let Err(ended) = self.handle_message(message, heartbeats) { return ended },
-                        Err(ended) => return ended,
+                    match message? {
+                        ToNode::Config(config) => applying = Some(self.configure(config)),
+                        ToNode::ListRestored => listing = Some(self.list_restored()),
+                        message => self.handle_message(message, heartbeats)?,
                     }
                 }
                 applied = async { applying.as_mut()?.await.ok() }, if applying.is_some() => {
                     applying = None;
                     heard_at = clock::boot_millis();
-                    match applied {
-                        Some(Ok(dropped)) => self.configured(dropped),
-                        Some(Err(error)) => return ended(&error),
-                        None => return ended(&"the thread that applies configurations has ended"),
-                    }
+                    let applied = applied.ok_or_else(|| broken("the thread that applies configurations has ended"))?;
+                    self.configured(applied.map_err(broken)?);
                     // The NameNode waits for the version in the next heartbeat.
                     beat = true;
                 }
                 listed = async { listing.as_mut()?.await.ok() }, if listing.is_some() => {
                     listing = None;
                     heard_at = clock::boot_millis();
-                    let Some(slots) = listed else { return ended(&"the thread that locks slots has ended") };
-                    if let Err(error) = send(writer, &ToNameNode::RestoredCopies { slots }).await {
-                        return ended(&error);
-                    }
+                    let slots = listed.ok_or_else(|| broken("the thread that locks slots has ended"))?;
+                    send(writer, &ToNameNode::RestoredCopies { slots }).await?;
                 }
                 Some(message) = self.queue.recv() => {
                     // The target of a migration inherits the protection that the NameNode knows of. The slots are frozen by now.
-                    if matches!(message, ToNameNode::Commit { .. })
-                        && self.node.durability.protection.is_unconfirmed()
-                        && let Err(error) = send(writer, &heartbeats.next(self.node, self.command_rate, false)).await
-                    {
-                        return ended(&error);
+                    if matches!(message, ToNameNode::Commit { .. }) && self.node.durability.protection.is_unconfirmed() {
+                        send(writer, &heartbeats.next(self.node, &mut self.command_rate, false)).await?;
                     }
-                    if self.node.network.config_changes.start_sending(&message)
-                        && let Err(error) = send(writer, &message).await
-                    {
-                        return ended(&error);
+                    if self.node.network.config_changes.start_sending(&message) {
+                        send(writer, &message).await?;
                     }
                 }
                 _ = ticks.tick() => beat = true,
                 () = self.node.network.heartbeat_requested.notified() => beat = true,
             }
             if beat {
-                let heartbeat = heartbeats.next(self.node, self.command_rate, false);
-                if let Err(error) = send(writer, &heartbeat).await {
-                    return ended(&error);
-                }
+                let heartbeat = heartbeats.next(self.node, &mut self.command_rate, false);
+                send(writer, &heartbeat).await?;
             }
             let silent_ms = clock::boot_millis().saturating_sub(heard_at);
             let is_reading = applying.is_none() && listing.is_none();
             if is_reading && silent_ms > self.node.settings.initial.namenode_timeout_ms {
-                return ended(&"read timed out");
+                return Err(broken("read timed out"));
             }
         }
     }

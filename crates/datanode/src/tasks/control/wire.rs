@@ -7,7 +7,7 @@ use annulet_resp::Args;
 use std::io;
 use tokio::io::AsyncWrite;
 
-use super::{DisconnectReason, Reader, WRITE_TIMEOUT, Writer};
+use super::{DisconnectReason, Reader, WRITE_TIMEOUT, Writer, broken};
 
 /// Sends a message to the NameNode.
 ///
@@ -31,13 +31,12 @@ pub(super) async fn prove(
     reader: &mut Reader,
     writer: &mut Writer,
 ) -> Result<(), DisconnectReason> {
-    let broken = |error: std::io::Error| DisconnectReason::Broken(error.to_string());
-    writer.send(caller.challenge().map(str::as_bytes)).await.map_err(broken)?;
+    writer.send(caller.challenge().map(str::as_bytes)).await?;
     let answer = next(reader).await?;
     let proof = caller
         .prove(&answer.iter().collect::<Vec<_>>())
         .map_err(|it| DisconnectReason::Refused(it.to_string()))?;
-    writer.send(proof.each_ref().map(String::as_bytes)).await.map_err(broken)?;
+    writer.send(proof.each_ref().map(String::as_bytes)).await?;
     let answer = next(reader).await?;
     caller
         .check(&answer.iter().collect::<Vec<_>>())
@@ -47,8 +46,8 @@ pub(super) async fn prove(
 pub(super) async fn next(reader: &mut Reader) -> Result<Args<'_>, DisconnectReason> {
     match reader.next().await {
         Ok(Some(frame)) => Ok(frame),
-        Ok(None) => Err(DisconnectReason::Broken("it closed the link".to_owned())),
-        Err(FrameError::Io(error)) => Err(DisconnectReason::Broken(error.to_string())),
+        Ok(None) => Err(broken("it closed the link")),
+        Err(FrameError::Io(error)) => Err(error.into()),
         Err(FrameError::Protocol(error)) => Err(protocol_mismatch(&error)),
     }
 }
