@@ -43,3 +43,4 @@ pub(crate) mod scan;
 mod supervisor;
 mod unblock;
 pub(crate) mod wait;
+pub(crate) mod wait_reason;

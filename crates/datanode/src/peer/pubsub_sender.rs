@@ -161,12 +161,7 @@ impl BatchSender {
                 self.note_contact(answer.is_some());
                 answer
             }
-            PeerResponse::Reply(_)
-            | PeerResponse::NotOwner
-            | PeerResponse::Stalled(_)
-            | PeerResponse::Overloaded
-            | PeerResponse::Unsent(_)
-            | PeerResponse::Unknown { .. } => None,
+            PeerResponse::Reply(_) | PeerResponse::NotRun(_) | PeerResponse::Unknown { .. } => None,
         }
     }
 }

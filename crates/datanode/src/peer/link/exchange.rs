@@ -11,7 +11,7 @@ use super::client::PeerLink;
 use super::handler::{LinkResponse, ResponseHandler};
 use super::large_answer::LargeAnswer;
 use super::wire::forward::ForwardResult;
-use crate::state::stall::Stall;
+use crate::exec::wait_reason::WaitReason;
 use crate::state::stats::Completion;
 
 /// The final outcome of one request to another node.
@@ -20,19 +20,11 @@ pub(crate) enum PeerResponse {
     /// The forwarded command has run and has this reply. If the request was a `CALL` instead of a command, this is the error that its
     /// handler returned.
     Reply(Completion),
-    /// The command did not run, usually because the receiving node does not own its slot.
-    NotOwner,
-    /// The command did not run, because its slot was unavailable at the owner until the deadline. The value says why, for example a
-    /// migration.
-    Stalled(Stall),
+    /// The request did not run. The reason is [`WaitReason::Unreachable`] if and only if it was never sent completely.
+    NotRun(WaitReason),
     /// The other node has answered a `CALL`, a blocking command or a batch of pub/sub messages. These are the parts of the answer, in
     /// order.
     Answer(Vec<Vec<u8>>),
-    /// The request did not run, because it was never sent completely. The text gives the reason, for the error reply to the client.
-    Unsent(String),
-    /// The request did not run. Either too many requests were waiting at the receiving node, or the network delayed this request for
-    /// too long.
-    Overloaded,
     /// The request may or may not have run, for example because the connection broke (see [`LinkResponse::Unknown`]). `parts` has
     /// the partial answers that arrived before the failure.
     Unknown { reason: String, parts: Vec<Vec<u8>> },
@@ -133,10 +125,9 @@ impl ResponseHandler for ResponseCollector {
                     PeerResponse::Reply(Completion::decode(reply, report))
                 }
                 Some(ForwardResult::Deferred) => return false,
-                Some(ForwardResult::Stalled(stall)) => PeerResponse::Stalled(stall),
-                Some(ForwardResult::Overloaded) => PeerResponse::Overloaded,
-                Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
-                | None => PeerResponse::NotOwner,
+                result => PeerResponse::NotRun(
+                    result.map_or(WaitReason::Unavailable, |it| it.wait_reason()),
+                ),
             },
             LinkResponse::Answer(part) => {
                 // An empty part only says that the other node still works on the request.
@@ -148,7 +139,9 @@ impl ResponseHandler for ResponseCollector {
                 }
                 PeerResponse::Answer(parts())
             }
-            LinkResponse::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
+            LinkResponse::Unsent(reason) => {
+                PeerResponse::NotRun(WaitReason::Unreachable(reason.to_owned()))
+            }
             LinkResponse::Unknown { reason, .. } => {
                 PeerResponse::Unknown { reason: reason.to_owned(), parts: parts() }
             }

@@ -11,6 +11,7 @@ use annulet_ring::SlotSet;
 
 use super::codec;
 use super::request::PeerRequest;
+use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
 use crate::peer::link::client::PeerLinks;
 use crate::peer::link::exchange::{PeerResponse, PendingResponse, exchange};
@@ -226,10 +227,12 @@ impl<R: PeerRequest> PendingCall<R> {
         let (parts, outcome) = match self.pending.response().await {
             PeerResponse::Answer(parts) => (parts, Ok(())),
             PeerResponse::Unknown { reason, parts, .. } => (parts, Err(AskError::Unknown(reason))),
-            PeerResponse::Unsent(reason) => (Vec::new(), Err(AskError::Unsent(reason))),
-            PeerResponse::Overloaded => (Vec::new(), Err(AskError::Expired)),
+            PeerResponse::NotRun(WaitReason::Unreachable(reason)) => {
+                (Vec::new(), Err(AskError::Unsent(reason)))
+            }
+            PeerResponse::NotRun(WaitReason::Overloaded) => (Vec::new(), Err(AskError::Expired)),
             PeerResponse::Reply(failed) => (Vec::new(), Err(AskError::Failed(failed.to_error()))),
-            PeerResponse::NotOwner | PeerResponse::Stalled(_) => (Vec::new(), Err(unexpected())),
+            PeerResponse::NotRun(_) => (Vec::new(), Err(unexpected())),
         };
         match parts.into_iter().map(|part| codec::decode(&part)).collect() {
             Some(parts) => (parts, outcome),

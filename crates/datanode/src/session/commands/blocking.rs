@@ -20,6 +20,7 @@ use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, WaitOutcome};
 use crate::exec::call::{RequestHead, slots_of};
+use crate::exec::wait_reason::WaitReason;
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
 use crate::peer::{POP_LEASE_END_MS, PeerResponse, long_poll};
 use crate::session::barrier;
@@ -28,7 +29,7 @@ use crate::session::connection::features::{BlockedCall, RemoteWait};
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::{Retry, WaitReason};
+use crate::session::retry::Retry;
 use crate::session::routing::large_reply;
 use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::fence::NOT_FORWARDED;
@@ -362,12 +363,9 @@ async fn ask(
             retry.renew();
             Ok(WaitOutcome::NotRun)
         }
-        PeerResponse::Unsent(_)
-        | PeerResponse::Unknown { .. }
-        | PeerResponse::NotOwner
-        | PeerResponse::Stalled(_)
-        | PeerResponse::Overloaded
-        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
+        PeerResponse::NotRun(_) | PeerResponse::Unknown { .. } | PeerResponse::Reply(_) => {
+            Ok(WaitOutcome::NotRun)
+        }
     }
 }
 

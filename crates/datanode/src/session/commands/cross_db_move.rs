@@ -25,13 +25,14 @@ use super::value_fetch::ValueFetch;
 use super::watch;
 use super::watch::WatchRegistration;
 use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown, slots_of};
+use crate::exec::wait_reason::WaitReason;
 use crate::peer::PeerResponse;
 use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::{Retry, WaitReason};
+use crate::session::retry::Retry;
 use crate::session::routing::split;
 use crate::session::routing::split::SplitRequest;
 use crate::util::notify;
@@ -83,10 +84,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                     match split::send(shared, route, head, retry.deadline(), args).response().await
                     {
                         PeerResponse::Reply(done) => break done,
-                        PeerResponse::NotOwner | PeerResponse::Answer(_) => WaitReason::Unavailable,
-                        PeerResponse::Overloaded => WaitReason::Overloaded,
-                        PeerResponse::Stalled(stall) => WaitReason::StalledAtOwner(stall),
-                        PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
+                        PeerResponse::NotRun(reason) => reason,
+                        PeerResponse::Answer(_) => WaitReason::Unavailable,
                         PeerResponse::Unknown { reason, .. } => {
                             return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
                         }

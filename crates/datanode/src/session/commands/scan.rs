@@ -13,13 +13,14 @@ use annulet_ring::Slot;
 
 use crate::exec::call::NotRun;
 use crate::exec::scan::scan_local;
+use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
 use crate::peer::requests::{AskError, Scan};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::{Retry, WaitReason};
+use crate::session::retry::Retry;
 
 /// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {

@@ -11,12 +11,13 @@ use bytes::BytesMut;
 use super::cluster_flush::slots_to_flush;
 use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::exec::gather::gather_local;
+use crate::exec::wait_reason::WaitReason;
 use crate::peer::requests::{AskError, Gather, GatherPart, OwnerRequests};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::{Retry, WaitReason};
+use crate::session::retry::Retry;
 use crate::state::stall::Stall;
 use crate::util::time_slice::TimeSlice;
 

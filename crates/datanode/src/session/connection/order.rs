@@ -32,7 +32,7 @@ use self::slot_queue::{SlotHasher, SlotQueue};
 use super::frame::{ForwardFrame, FrameBuffers, Route, SentCommand};
 use super::replies::ReplyIndex;
 use crate::exec::call::RequestHead;
-use crate::session::retry::WaitReason;
+use crate::exec::wait_reason::WaitReason;
 
 /// A connection keeps at most this many bytes of the buffers of frames that have ended, for its next frames.
 const SPARE_BYTES_MAX: usize = 32 * 1024;

@@ -6,11 +6,11 @@
 use annulet_net::clock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+use crate::exec::wait_reason::WaitReason;
 use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::WaitReason;
 
 /// In a long pipeline, at most this many reads of several slots, such as MGET, are forwarded at a time.
 const SPLIT_READS_MAX: usize = 32;

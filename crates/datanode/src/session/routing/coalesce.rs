@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 
 use super::large_reply;
 use super::response::change;
+use crate::exec::wait_reason::WaitReason;
 use crate::peer::wire::forward::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardResponse, ForwardResult,
 };
@@ -26,7 +27,6 @@ use crate::peer::{LargeAnswer, LinkResponse, PeerLink, ResponseHandler};
 use crate::session::connection::order::{FrameId, FrameOutcome};
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::WaitReason;
 use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::stats::{self, CallReport, Lookups};
 

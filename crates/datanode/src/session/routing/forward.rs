@@ -19,12 +19,12 @@ use super::response::change;
 use super::{offload, outbox, split};
 use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
+use crate::exec::wait_reason::WaitReason;
 use crate::info::server_view::cluster_host_and_port;
 use crate::peer::PeerLink;
 use crate::peer::wire::LIMITS;
 use crate::session::connection::order::{AttemptOutcome, Executor, PendingCommand};
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::WaitReason;
 use crate::state::stall::Stall;
 use crate::util::notify;
 

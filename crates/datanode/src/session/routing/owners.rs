@@ -5,10 +5,10 @@ use std::ops::Range;
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
+use crate::exec::wait_reason::WaitReason;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::WaitReason;
 
 /// Sorts the indices of a command's keys by the owners of their slots, according to the current topology. The keys of one owner keep
 /// their order. Returns each owner with the range of `keys` that it owns.

@@ -9,13 +9,13 @@ use super::large_reply;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::outcome_unknown;
 use crate::exec::latency::Execution;
+use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
 use crate::peer::wire::forward::{ForwardResponse, ForwardResult};
 use crate::peer::{LargeAnswer, LinkResponse, PeerLink, ResponseHandler};
 use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
-use crate::session::retry::WaitReason;
 use crate::state::stats::{CallReport, CauseKind};
 
 /// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.
@@ -152,25 +152,22 @@ impl ConnectionState {
                 self.tried_at(change(&self.node));
                 match order.frame(id).map(|frame| frame.topology) {
                     Some(topology) if topology == self.node.topology.view().version() => {
-                        FrameOutcome::Stalled(match result {
-                            ForwardResult::Stalled(stall) => WaitReason::StalledAtOwner(stall),
-                            _ => WaitReason::Unavailable,
-                        })
+                        FrameOutcome::Stalled(result.wait_reason())
                     }
                     Some(_) | None => FrameOutcome::Again,
                 }
             }
-            ForwardResult::Overloaded | ForwardResult::Malformed => {
+            ForwardResult::Overloaded => {
                 self.tried_at(change(&self.node));
-                let reason = match result {
-                    ForwardResult::Overloaded => {
-                        // Backpressure: the owner is up, and the commands that wait there end.
-                        order.note_frame_progress(id, clock::boot_millis());
-                        WaitReason::Overloaded
-                    }
-                    _ => WaitReason::Unreachable("it does not know the command".to_owned()),
-                };
-                FrameOutcome::Stalled(reason)
+                // Backpressure: the owner is up, and the commands that wait there end.
+                order.note_frame_progress(id, clock::boot_millis());
+                FrameOutcome::Stalled(WaitReason::Overloaded)
+            }
+            ForwardResult::Malformed => {
+                self.tried_at(change(&self.node));
+                FrameOutcome::Stalled(WaitReason::Unreachable(
+                    "it does not know the command".to_owned(),
+                ))
             }
         };
         order.settle(id, index, settled);

@@ -25,6 +25,7 @@ use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
+use crate::exec::wait_reason::WaitReason;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
 use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
@@ -37,7 +38,7 @@ use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
-use crate::session::retry::{Retry, WaitReason};
+use crate::session::retry::Retry;
 use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, UNLIMITED_WINDOW};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
@@ -492,12 +493,9 @@ impl ResponseHandler for SplitParts {
                     return true;
                 }
                 Some(ForwardResult::Deferred) => return false,
-                Some(ForwardResult::Stalled(stall)) => {
-                    PartFailure::NotRun(WaitReason::StalledAtOwner(stall))
-                }
-                Some(ForwardResult::Overloaded) => PartFailure::NotRun(WaitReason::Overloaded),
-                Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
-                | None => PartFailure::NotRun(WaitReason::Unavailable),
+                result => PartFailure::NotRun(
+                    result.map_or(WaitReason::Unavailable, |it| it.wait_reason()),
+                ),
             },
             LinkResponse::Unsent(reason) => {
                 PartFailure::NotRun(WaitReason::Unreachable(reason.to_owned()))

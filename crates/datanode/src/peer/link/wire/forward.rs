@@ -14,6 +14,7 @@ use annulet_store::Db;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::LIMITS;
+use crate::exec::wait_reason::WaitReason;
 use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::stall::Stall;
 use crate::state::stats::CallReport;
@@ -184,6 +185,17 @@ pub(crate) enum ForwardResult<'a> {
     Overloaded,
     /// The command did not run, because the receiving node cannot parse this command or an earlier command of the same batch.
     Malformed,
+}
+
+impl ForwardResult<'_> {
+    /// Returns why a command that did not run has to wait before its next attempt.
+    pub(crate) fn wait_reason(&self) -> WaitReason {
+        match *self {
+            Self::Stalled(stall) => WaitReason::StalledAtOwner(stall),
+            Self::Overloaded => WaitReason::Overloaded,
+            _ => WaitReason::Unavailable,
+        }
+    }
 }
 
 /// The size of one cell in the table that answers a batch of forwarded commands. Each command has one cell, with the length of its

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use annulet_ring::Slot;
 
 use crate::exec::call::{RequestHead, Slots};
+use crate::exec::wait_reason::WaitReason;
 use crate::session::connection::frame::Route;
 use crate::session::connection::replies::ReplyIndex;
-use crate::session::retry::WaitReason;
 
 /// A client's command that cannot run yet, for example because its slot is migrating. It waits in the connection's queue for each slot
 /// that its keys are in.
