@@ -148,7 +148,7 @@ impl<'a> Peers<'a> {
         deadline: u64,
     ) -> PendingCall<R> {
         let link = self.worker.local::<PeerLinks>().to(self.node, self.worker, member);
-        let pending = exchange(&link, deadline, !request.expires(), |id, out| {
+        let pending = exchange(&link, deadline, !request.expires(), None, |id, out| {
             CallFrame { id, name: R::NAME, body: &codec::encode(request) }.encode(out);
         });
         PendingCall { pending, request: PhantomData }

@@ -539,7 +539,7 @@ pub(crate) fn send(
     let mut request = BytesMut::new();
     write_request(&mut request, args.iter());
     stats::add(&shared.node.stats.forwarded, 1);
-    exchange(&route.owner, deadline, !head.spec.is_write(), |id, out| {
+    exchange(&route.owner, deadline, !head.spec.is_write(), None, |id, out| {
         let budget_ms = deadline.saturating_sub(clock::boot_millis());
         ForwardRequest { id, budget_ms, ..single_command(shared, &route, head, &request, &[]) }
             .encode(out);
