@@ -15,12 +15,14 @@
 //!
 //! Each `TIME` frame also renews the link's [`PopLease`], so the sender repeats the frame while it has unanswered requests.
 
+use core::fmt::NumBuffer;
+
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_resp::write_request;
 
 use super::connect::OPEN_TIMEOUT;
 use super::fragments::FrameWriter;
-use super::wire::{DIGITS_MAX, decimal};
+use super::wire::decimal;
 use crate::blocked_clients::PopLease;
 
 /// A node sends at most one timestamp (a `TIME` message) per connection in this many milliseconds. The receiving node uses the
@@ -143,7 +145,7 @@ impl ReceiverClock {
 }
 
 fn write_time(link_ms: u64, output: &mut FrameWriter) {
-    let mut digits = [0; DIGITS_MAX];
+    let mut digits = NumBuffer::new();
     output.add_control(|out| write_request(out, [b"TIME", decimal(&mut digits, link_ms)]));
 }
 

@@ -4,13 +4,14 @@
 //! frame `PART id left bytes`, where `left` is the number of bytes in later fragments. A frame `DROP id` cancels a request, even if
 //! only some of its fragments have arrived.
 
+use core::fmt::NumBuffer;
 use std::collections::VecDeque;
 use std::io;
 
 use annulet_resp::{Args, write_request};
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::wire::{DIGITS_MAX, LIMITS, decimal};
+use super::wire::{LIMITS, decimal};
 use crate::util::parse::number;
 use crate::util::socket::Socket;
 
@@ -124,7 +125,7 @@ impl FrameWriter {
 
     /// Queues a `DROP` message, which tells the other node that the answer to the request with this id is no longer needed.
     pub(crate) fn drop_request(&mut self, id: u64) {
-        let mut digits = [0; DIGITS_MAX];
+        let mut digits = NumBuffer::new();
         write_request(&mut self.short, [b"DROP", decimal(&mut digits, id)]);
     }
 
@@ -155,8 +156,8 @@ impl FrameWriter {
         let Some(buffer) = long.buffers.front_mut() else { return };
         let fragment = buffer.len().min(FRAGMENT_BYTES);
         let left = long.len - fragment;
-        let mut id = [0; DIGITS_MAX];
-        let mut pending = [0; DIGITS_MAX];
+        let mut id = NumBuffer::new();
+        let mut pending = NumBuffer::new();
         let id = decimal(&mut id, long.id);
         let pending = decimal(&mut pending, left as u64);
         write_request(output, [b"PART", id, pending, &buffer[..fragment]]);

@@ -30,6 +30,8 @@ pub(crate) mod blocking;
 pub(crate) mod dedup;
 pub(crate) mod forward;
 
+use core::fmt::NumBuffer;
+
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_resp::{Args, Limits, OwnedArgs, Progress, RequestParser};
@@ -171,7 +173,7 @@ pub(crate) struct CallFrame<'a> {
 
 impl<'a> CallFrame<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut digits = [0; DIGITS_MAX];
+        let mut digits = NumBuffer::new();
         let id = decimal(&mut digits, self.id);
         annulet_resp::write_request(out, [b"CALL", id, self.name.as_bytes(), self.body]);
     }
@@ -196,7 +198,7 @@ pub(crate) struct AnswerFrame<'a> {
 
 impl<'a> AnswerFrame<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut digits = [0; DIGITS_MAX];
+        let mut digits = NumBuffer::new();
         let part = if self.is_last { b"last" } else { b"more" };
         annulet_resp::write_request(
             out,
@@ -270,20 +272,9 @@ pub(crate) fn node_ref(id: &[u8], inc: &[u8]) -> Option<NodeRef> {
     Some(NodeRef { id: NodeId::new(text(id)?).ok()?, inc })
 }
 
-/// A `u64` has at most this many decimal digits.
-pub(crate) const DIGITS_MAX: usize = 20;
-
 /// Formats a number in the buffer `digits` without allocating, and returns the part of the buffer that it has used.
-pub(crate) fn decimal(digits: &mut [u8; DIGITS_MAX], mut number: u64) -> &[u8] {
-    let mut start = digits.len();
-    loop {
-        start -= 1;
-        digits[start] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            return &digits[start..];
-        }
-    }
+pub(crate) fn decimal(digits: &mut NumBuffer<u64>, number: u64) -> &[u8] {
+    number.format_into(digits).as_bytes()
 }
 
 #[cfg(test)]

@@ -33,19 +33,6 @@ pub(super) mod db {
     }
 }
 
-/// Serializes bytes in one piece, which is much faster than one by one.
-pub(super) mod byte_string {
-    use super::{Deserialize, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(bytes)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        <&[u8]>::deserialize(from).map(<[u8]>::to_vec)
-    }
-}
-
 /// Serializes a command with its arguments as one byte string, in the RESP form that clients send.
 pub(super) mod command {
     use annulet_resp::{OwnedArgs, write_request};

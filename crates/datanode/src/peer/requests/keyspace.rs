@@ -134,7 +134,7 @@ pub(crate) struct ApplyCopy {
     #[serde(with = "codec::db")]
     pub(crate) db: Db,
     /// Encoded effects on keys of the receiving node.
-    #[serde(with = "codec::byte_string")]
+    #[serde(with = "serde_bytes")]
     pub(crate) effects: Vec<u8>,
 }
 

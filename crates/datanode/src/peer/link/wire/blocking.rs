@@ -1,12 +1,13 @@
 //! The frame that forwards a blocking command such as BLPOP, and the body of its answer.
 
+use core::fmt::NumBuffer;
 use std::sync::Arc;
 
 use annulet_resp::{Args, Version};
 use annulet_store::Db;
 use bytes::{Bytes, BytesMut};
 
-use super::{DIGITS_MAX, decimal, parse_request};
+use super::{decimal, parse_request};
 use crate::blocked_clients::ArrivalOrder;
 use crate::exec::blocking::WaitOutcome;
 use crate::state::stats::{CallReport, Completion};
@@ -41,7 +42,7 @@ pub(crate) struct BlockRequest<'a> {
 
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 9];
+        let mut numbers = [const { NumBuffer::new() }; 9];
         let [id, db, version, micros, random, budget, topology, window, tracker_id] = &mut numbers;
         let args: [&[u8]; 13] = [
             b"BLOCK",
