@@ -8,17 +8,16 @@ use std::time::Duration;
 
 use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
 use annulet_net::clock;
-use annulet_resp::{Progress, RequestParser};
 use annulet_ring::NodeRef;
-use bytes::Buf;
 
 use super::connect;
 use super::frames::LeaseFrame;
 use crate::durability::replication::ReplicationStream;
 use crate::node::Node;
+use crate::peer;
 use crate::peer::reachability::note_unreachable;
-use crate::peer::wire::{LIMITS, LinkPurpose};
-use crate::util::socket::{IoOutcome, Socket};
+use crate::peer::wire::LinkPurpose;
+use crate::util::socket::Socket;
 
 /// A connection is closed when its next frame takes longer.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,18 +92,9 @@ pub(crate) async fn grant(node: &Node, mut socket: Socket, owner: &NodeRef) {
 
 /// Sends the socket's output and returns the next frame; `None` if the connection has to be closed.
 async fn next_frame(socket: &mut Socket) -> Option<LeaseFrame> {
-    let mut parser = RequestParser::new(LIMITS);
-    let read = async {
-        socket.write_ready().ok()?;
-        loop {
-            if let Progress::Request { length, .. } = parser.parse(&socket.input).ok()? {
-                let frame = LeaseFrame::decode(parser.args(&socket.input));
-                socket.input.advance(length);
-                // An owner sends its next request only after it has read the answer.
-                return frame.filter(|_| socket.unsent_bytes() == 0);
-            }
-            socket.turn(true, 0).await.ok().filter(|outcome| *outcome != IoOutcome::Closed)?;
-        }
-    };
-    tokio::time::timeout(FRAME_TIMEOUT, read).await.ok()?
+    socket.write_ready().ok()?;
+    let frame =
+        tokio::time::timeout(FRAME_TIMEOUT, peer::connect::next_frame(socket)).await.ok()?.ok()?;
+    // An owner sends its next request only after it has read the answer.
+    LeaseFrame::decode(frame.as_args()).filter(|_| socket.unsent_bytes() == 0)
 }
