@@ -62,18 +62,13 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
 /// [retries](retry) it.
 fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order();
-    let mut executor = LocalExecutor { shared, started: Vec::new() };
     if order.is_ready() {
         // The counter is read before the attempts, so that a change during an attempt causes a retry.
         shared.tried_at(change(&shared.node));
-        order.advance(&mut executor);
+        order.advance(&mut LocalExecutor { shared });
     }
     let newly_stalled = order.take_newly_stalled();
     drop(order);
-    executor
-        .started
-        .into_iter()
-        .for_each(|(command, progress_ms)| spawn(shared, command, progress_ms));
     if newly_stalled {
         match shared.routing.is_retrying.replace(true) {
             true => shared.routing.stalled.raise(),
@@ -140,11 +135,9 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     tries.min()
 }
 
-/// Tries to run a connection's queued commands on this node. Slow commands and commands on several slots are collected in `started`,
-/// for the caller to start as tasks.
+/// Tries to run a connection's queued commands on this node. Slow commands and commands on several slots are started as tasks.
 struct LocalExecutor<'a> {
     shared: &'a Rc<ConnectionState>,
-    started: Vec<(Rc<PendingCommand>, u64)>,
 }
 
 impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
@@ -236,7 +229,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
     }
 
     fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64) {
-        self.started.push((command, progress_ms));
+        spawn(self.shared, command, progress_ms);
     }
 }
 
