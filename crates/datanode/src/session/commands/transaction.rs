@@ -315,7 +315,7 @@ async fn finish(
     for queued in queue.commands {
         match queued {
             QueuedCommand::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
-            QueuedCommand::Split(split) => split.replies.merge(&mut replies, reply),
+            QueuedCommand::Split(split) => split.merge(&mut replies, reply),
             QueuedCommand::Denied(error) => reply.error(&error),
             QueuedCommand::Session(spec, args) => {
                 let request_bytes = args.memory_bytes();

@@ -17,12 +17,6 @@ use crate::session::routing::split::SplitRequest;
 pub(crate) struct SplitCommand {
     /// One smaller command for each slot, as a pair of its first key and its encoded request.
     pub(crate) requests: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(crate) replies: PartReplies,
-}
-
-/// The information needed to rebuild the reply to a command such as MGET, after the command was split into one smaller command per
-/// slot.
-pub(crate) struct PartReplies {
     spec: &'static Spec,
     /// For each per-slot part of the command, the positions of the part's keys in the key list of the original command.
     keys: Vec<Vec<usize>>,
@@ -45,19 +39,17 @@ impl SplitCommand {
             (part.as_args().at(1).to_vec(), request.to_vec())
         };
         let requests = keys.iter().map(request).collect();
-        Some(Self { requests, replies: PartReplies { spec, keys } })
+        Some(Self { requests, spec, keys })
     }
 
     /// Returns the memory that the per-slot parts of the command take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let keys = self.replies.keys.iter().map(|keys| size_of_val(keys) + size_of_val(&keys[..]));
+        let keys = self.keys.iter().map(|keys| size_of_val(keys) + size_of_val(&keys[..]));
         let requests = self.requests.iter();
         let requests = requests.map(|it| size_of_val(it) + it.0.capacity() + it.1.capacity());
         keys.sum::<usize>() + requests.sum::<usize>()
     }
-}
 
-impl PartReplies {
     /// Takes the reply to each per-slot part of the command from `replies`, and writes them merged as the reply to the original
     /// command.
     pub(crate) fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
