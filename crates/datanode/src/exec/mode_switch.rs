@@ -125,7 +125,6 @@ pub(crate) async fn prepare_switch(
     let new = old.in_other_mode();
     let mut counts = [0; 2];
     let mut ticket = Ticket::default();
-    let mut changes = node.slots.changes();
     let mut time_slice = TimeSlice::new();
     let slots: Vec<Slot> = slots.collect();
     // All recalls begin now. With one round trip for each slot, thousands of hot keys would make every switch time out.
@@ -155,10 +154,7 @@ pub(crate) async fn prepare_switch(
             }
             true
         };
-        while !try_count() {
-            // The sender lives as long as the node.
-            let _ = changes.changed().await;
-        }
+        node.slots.wait_while(|| !try_count()).await;
         time_slice.step().await;
     }
     // The counts are a read. They must not rely on a deletion that a failover could undo (R7, R20).

@@ -237,10 +237,7 @@ fn run_checked_out(
 
 /// Waits until one of the slots has another owner, or answers `-BUSY`. Scripts without keys count as having one slot in common.
 async fn until_refused(node: &Node, slots: &[Slot]) {
-    let mut changes = node.slots.changes();
     let is_refused = |&slot: &Slot| node.slots.busy.replies_busy(slot) || !node.slots.holds(slot);
-    while !(slots.iter().any(is_refused)
-        || slots.is_empty() && node.slots.busy.has_busy_keyless_script())
-        && changes.changed().await.is_ok()
-    {}
+    let is_keyless_refused = || slots.is_empty() && node.slots.busy.has_busy_keyless_script();
+    node.slots.wait_while(|| !slots.iter().any(is_refused) && !is_keyless_refused()).await;
 }

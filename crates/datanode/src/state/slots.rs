@@ -101,7 +101,7 @@ impl LocalSlots {
     }
 
     /// Waits until `must_wait` returns false. It is called again after each [change](Self::changes).
-    pub(crate) async fn wait_while(&self, must_wait: impl Fn() -> bool) {
+    pub(crate) async fn wait_while(&self, mut must_wait: impl FnMut() -> bool) {
         let mut changes = self.changes();
         while must_wait() && changes.changed().await.is_ok() {}
     }

@@ -28,6 +28,7 @@ use crate::peer::scripts::ScriptText;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::state::network::ControlLinkState;
 use crate::state::stats;
+use crate::util::notify;
 use crate::util::socket::{IoOutcome, Socket};
 
 /// The source waits for the socket when this many bytes are unsent.
@@ -63,11 +64,7 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
     let MigrationOrder { attempt, kind, target, slots, room, evictable_bytes } = order;
     if node.durability.replica.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
-        let _ = node
-            .slots
-            .changes()
-            .wait_for(|_| !node.durability.replica.is_promoting.load(Relaxed))
-            .await;
+        node.slots.wait_while(|| node.durability.replica.is_promoting.load(Relaxed)).await;
         tokio::time::sleep(MIGRATION_DELAY_AFTER_PROMOTION).await;
     }
     if !node.migration.attempts.lock().insert(attempt) {
@@ -512,10 +509,7 @@ fn failed(error: ExportError) -> MigrationEvent {
 
 async fn until(wake_ms: Option<u64>) {
     match wake_ms {
-        Some(at) => {
-            let wait_ms = at.saturating_sub(clock::boot_millis());
-            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        }
+        Some(at) => tokio::time::sleep(notify::until(at)).await,
         None => std::future::pending().await,
     }
 }
