@@ -203,19 +203,11 @@ impl Spill {
         latest.filter(|(_, at_ms)| is_recent(*at_ms)).map(|(error, _)| error)
     }
 
-    /// Returns by how much the memory in use is above the low watermark.
-    fn excess_bytes(memory: &Memory) -> u64 {
-        match memory.max() {
-            0 => 0,
-            max => memory.counted_bytes().saturating_sub(policy::SPILL.of(max)),
-        }
-    }
-
     /// Moves up to one batch of cold values to the write buffer, if that is empty and memory is short. Returns their bytes.
     pub(crate) fn select_batch(&self, memory: &Memory) -> u64 {
         let mut search = self.search.lock();
         let started_ms = clock::boot_millis();
-        if Self::excess_bytes(memory) == 0 {
+        if !memory.is_above(policy::SPILL) {
             search.window = SearchWindow::default();
             *self.write_credit.lock() = WriteCredit::default();
             // If only eviction has freed some memory, a search would again find nothing.
@@ -469,7 +461,7 @@ pub(crate) async fn pin(memory: &Memory, values: Vec<SpilledValue>) -> Vec<Value
 /// Spills on the calling thread until there is room, or spilling is exhausted.
 pub(crate) fn make_room_blocking(memory: &Memory) {
     let Some(spill) = &memory.spill else { return };
-    while Spill::excess_bytes(memory) > 0 {
+    while memory.is_above(policy::SPILL) {
         if spill.select_batch(memory) == 0 && !spill.is_flush_due() {
             return;
         }
