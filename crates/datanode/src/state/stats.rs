@@ -16,14 +16,15 @@ mod slow_log;
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::activity::LargestKeys;
 use annulet_cluster::message::{DatabaseLoad, Traffic, Workload};
 use annulet_ring::Slot;
 use annulet_store::Db;
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::delays::{Cause, CauseKind, Delays, EXPLAINED_MS_MIN};
@@ -65,16 +66,16 @@ pub(crate) struct Stats {
     pub(crate) hot_keys: HotKeys,
     /// The boot time in milliseconds until which the node scans for its largest keys.
     pub(crate) largest_keys_wanted_until_ms: AtomicU64,
-    pub(crate) largest_keys: parking_lot::Mutex<LargestKeys>,
+    pub(crate) largest_keys: Mutex<LargestKeys>,
     /// The hot keys and the rates of the last complete window, for heartbeats and metrics.
-    pub(crate) traffic: parking_lot::Mutex<Traffic>,
+    pub(crate) traffic: Mutex<Traffic>,
     /// The bytes that were sent and received on the connections which this node has opened to nodes in other zones.
     pub(crate) cross_zone_bytes: Arc<AtomicU64>,
     pub(crate) slot_loads: SlotLoads,
     /// The result of the last complete window of `slot_loads`, for heartbeats.
-    pub(crate) workload: parking_lot::Mutex<Workload>,
+    pub(crate) workload: Mutex<Workload>,
     /// The served slots that are far larger than the others, for heartbeats.
-    pub(crate) oversized_slots: parking_lot::Mutex<Vec<Slot>>,
+    pub(crate) oversized_slots: Mutex<Vec<Slot>>,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
     pub(crate) delays: Arc<Delays>,
@@ -139,11 +140,11 @@ pub(crate) struct Stats {
     /// `used_bytes`, and the memory that the spilled values of those slots would take.
     pub(crate) content_bytes: AtomicU64,
     pub(crate) used_bytes_peak: AtomicU64,
-    pub(crate) served: parking_lot::Mutex<ServedKeys>,
+    pub(crate) served: Mutex<ServedKeys>,
     /// The databases that had keys in their other mode at the last measurement, although no switch has hidden them.
-    pub(crate) hidden_databases: parking_lot::Mutex<Vec<u8>>,
+    pub(crate) hidden_databases: Mutex<Vec<u8>>,
     /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.
-    pub(crate) databases: parking_lot::Mutex<Vec<DatabaseLoad>>,
+    pub(crate) databases: Mutex<Vec<DatabaseLoad>>,
 }
 
 /// The number of keys that the node served at the last measurement, and the slots in which they were counted.
@@ -257,7 +258,7 @@ impl Stats {
 
     /// Returns the values of the counters at the last CONFIG RESETSTAT.
     pub(crate) fn baseline(&self) -> MutexGuard<'_, CounterBaseline> {
-        self.baseline.lock().unwrap_or_else(PoisonError::into_inner)
+        self.baseline.lock()
     }
 
     /// Resets the figures: counters to `counted`, the longest lock to zero.

@@ -4,13 +4,14 @@
 //! after that one in [`INTERVAL_MEAN`] on average, whose time counts for the ones before it. Latencies are not sampled.
 
 use std::cell::Cell;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, OnceLock, PoisonError};
 
 use annulet_commands::{Spec, TABLE};
 use annulet_net::clock;
 use annulet_resp::Args;
+use parking_lot::Mutex;
 
 use super::{CallCount, Timing};
 use crate::util::histogram::Histogram;
@@ -193,7 +194,7 @@ impl CommandCounters {
 
     /// Returns the commands that were called or refused since the last reset.
     pub(crate) fn figures(&self) -> Vec<CommandStats> {
-        let baseline = self.baseline.lock().unwrap_or_else(PoisonError::into_inner);
+        let baseline = self.baseline.lock();
         let counts = self.counts().zip(baseline.iter());
         let commands = self.commands.iter().zip(TABLE).zip(counts);
         let figures = commands.map(|((command, spec), (count, baseline))| CommandStats {
@@ -227,7 +228,7 @@ impl CommandCounters {
 
     /// Resets all statistics.
     pub(super) fn reset(&self) {
-        let mut baseline = self.baseline.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut baseline = self.baseline.lock();
         *baseline = self.counts().collect();
         for CommandTotals { rejected, failed, nanos, latencies } in &self.commands {
             [rejected, failed, nanos].iter().for_each(|counter| counter.store(0, Relaxed));

@@ -354,48 +354,45 @@ impl CallReport {
         report.blocked_micros = bytes.try_get_u32_le().ok()?;
         while let Some(name) = word(bytes) {
             let nested = report.nested.get_or_insert_default();
-            if name.is_empty() {
-                let micros = integer(bytes)?;
-                let args = (0..integer(bytes)?).map(|_| word(bytes).map(<[u8]>::to_vec));
-                nested.slow.push_back(SlowCall { micros, args: args.collect::<Option<_>>()? });
-                continue;
-            }
-            if name == b"+" {
-                let is_in_script = integer(bytes)? > 0;
-                let length = integer(bytes)? as usize;
-                nested.monitored.push(MonitoredCall {
-                    is_in_script,
-                    text: bytes.split_off(..length)?.to_vec(),
-                });
-                continue;
-            }
-            if name == b"?" {
-                let read = nested.read_keys.get_or_insert_default();
-                read.bytes = integer(bytes)? as usize;
-                for _ in 0..integer(bytes)? {
-                    let length = integer(bytes)? as usize;
-                    read.keys.insert(bytes.split_off(..length)?.into());
+            match name {
+                b"" => {
+                    let micros = integer(bytes)?;
+                    let args = (0..integer(bytes)?).map(|_| word(bytes).map(<[u8]>::to_vec));
+                    nested.slow.push_back(SlowCall { micros, args: args.collect::<Option<_>>()? });
                 }
-                continue;
+                b"+" => {
+                    let is_in_script = integer(bytes)? > 0;
+                    let length = integer(bytes)? as usize;
+                    nested.monitored.push(MonitoredCall {
+                        is_in_script,
+                        text: bytes.split_off(..length)?.to_vec(),
+                    });
+                }
+                b"?" => {
+                    let read = nested.read_keys.get_or_insert_default();
+                    read.bytes = integer(bytes)? as usize;
+                    for _ in 0..integer(bytes)? {
+                        let length = integer(bytes)? as usize;
+                        read.keys.insert(bytes.split_off(..length)?.into());
+                    }
+                }
+                b"#" => {
+                    let db = bytes.try_get_u8().ok()?;
+                    let spec = annulet_commands::find(word(bytes)?);
+                    nested.refused = spec.map(|spec| RefusedCall { command: spec.name, db });
+                }
+                b"!" => {
+                    let reason = *DenialReason::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
+                    nested.denials.push(Denial { reason, object: word(bytes)?.to_vec() });
+                }
+                _ => nested.counts.push(CallCount {
+                    number: annulet_commands::find(name).map(number),
+                    error_code: String::from_utf8_lossy(word(bytes)?).into_owned(),
+                    timing: timing(bytes)?,
+                    is_rejected: integer(bytes)? > 0,
+                    count: integer(bytes)?,
+                }),
             }
-            if name == b"#" {
-                let db = bytes.try_get_u8().ok()?;
-                let spec = annulet_commands::find(word(bytes)?);
-                nested.refused = spec.map(|spec| RefusedCall { command: spec.name, db });
-                continue;
-            }
-            if name == b"!" {
-                let reason = *DenialReason::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
-                nested.denials.push(Denial { reason, object: word(bytes)?.to_vec() });
-                continue;
-            }
-            nested.counts.push(CallCount {
-                number: annulet_commands::find(name).map(number),
-                error_code: String::from_utf8_lossy(word(bytes)?).into_owned(),
-                timing: timing(bytes)?,
-                is_rejected: integer(bytes)? > 0,
-                count: integer(bytes)?,
-            });
         }
         Some(report)
     }
