@@ -190,7 +190,7 @@ impl<'a> Peers<'a> {
     }
 
     async fn handle_locally<R: PeerRequest>(self, request: R) -> Result<R::Response, AskError> {
-        request.handle(self.node, drop).await.map_err(AskError::Failed)
+        request.handle(self.node).await.map_err(AskError::Failed)
     }
 }
 
