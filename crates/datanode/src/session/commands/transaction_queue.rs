@@ -84,6 +84,23 @@ impl QueuedCommand {
         };
         size_of::<Self>() + apart
     }
+
+    /// Calls `visit` for the command, or for each of its parts if it was split by slot.
+    fn for_each_part(&self, mut visit: impl FnMut(&'static Spec, Args<'_>)) {
+        let mut visit_encoded = |request: &[u8]| {
+            if let Some(args) = parse_request(request)
+                && let Ok(spec) = resolve(args.as_args())
+            {
+                visit(spec, args.as_args());
+            }
+        };
+        match self {
+            Self::Keys { request, .. } => visit_encoded(request),
+            Self::Split(split) => split.requests.iter().for_each(|(_, part)| visit_encoded(part)),
+            Self::Session(spec, args) => visit(spec, args.as_args()),
+            Self::Denied(_) => {}
+        }
+    }
 }
 
 impl TransactionQueue {
@@ -107,23 +124,7 @@ impl TransactionQueue {
     /// Calls `visit` for each queued command, in order. If a multi-key command was split by slot, `visit` is called once for each
     /// part.
     pub(crate) fn for_each_command(&self, mut visit: impl FnMut(&Spec, Args<'_>)) {
-        let mut visit = |args: Option<OwnedArgs>| {
-            if let Some(args) = args
-                && let Ok(spec) = resolve(args.as_args())
-            {
-                visit(spec, args.as_args());
-            }
-        };
-        for queued in &self.commands {
-            match queued {
-                QueuedCommand::Keys { request, .. } => visit(parse_request(request)),
-                QueuedCommand::Split(split) => {
-                    split.requests.iter().for_each(|(_, part)| visit(parse_request(part)))
-                }
-                QueuedCommand::Session(_, args) => visit(Some(args.clone())),
-                QueuedCommand::Denied(_) => {}
-            }
-        }
+        self.commands.iter().for_each(|queued| queued.for_each_part(&mut visit));
     }
 
     /// Returns whether the predicate `holds` is true for at least one queued command.
@@ -205,21 +206,12 @@ impl TransactionQueue {
 
     /// Checks the queued commands against the user's current ACL permissions. A command that is now denied is replaced by its error.
     pub(super) fn recheck(&mut self, node: &Node, session: &Session) {
-        let denial_of = |request: &[u8]| {
-            let args = parse_request(request)?;
-            session.user.check(&CommandTable, resolve(args.as_args()).ok()?, args.as_args()).err()
-        };
         for queued in &mut self.commands {
-            let denial = match queued {
-                QueuedCommand::Keys { request, .. } => denial_of(request),
-                QueuedCommand::Split(split) => {
-                    split.requests.iter().find_map(|(_, it)| denial_of(it))
-                }
-                QueuedCommand::Session(spec, args) => {
-                    session.user.check(&CommandTable, spec, args.as_args()).err()
-                }
-                QueuedCommand::Denied(_) => None,
-            };
+            let mut denial = None;
+            queued.for_each_part(|spec, args| {
+                denial =
+                    denial.take().or_else(|| session.user.check(&CommandTable, spec, args).err());
+            });
             if let Some(denial) = denial {
                 *queued = QueuedCommand::Denied(Box::new(denial.exec_error()));
                 node.acl.log_denial(denial, DenialContext::Transaction, session);
