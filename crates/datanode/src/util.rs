@@ -2,6 +2,7 @@
 //!
 //! Sockets, `Signal` and `TimeSlice` belong to one thread. Histograms, the rate limiter and the socket pool are shared.
 
+pub(crate) mod encode;
 pub(crate) mod histogram;
 pub(crate) mod job_thread;
 pub(crate) mod lazy_free;

@@ -6,7 +6,6 @@ use annulet_ring::{NodeRef, Slot};
 
 use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
-use crate::state::stall::Stall;
 use crate::util::notify;
 
 /// A command's timeout restarts at most this many times while it waits for the NameNode to make its slot available, for example by a

@@ -35,16 +35,14 @@ pub(super) mod db {
 
 /// Serializes a command with its arguments as one byte string, in the RESP form that clients send.
 pub(super) mod command {
-    use annulet_resp::{OwnedArgs, write_request};
-    use bytes::BytesMut;
+    use annulet_resp::OwnedArgs;
 
     use super::{Deserialize, Deserializer, Serializer, de};
     use crate::peer::link::wire::parse_request;
+    use crate::util::encode;
 
     pub(crate) fn serialize<S: Serializer>(args: &OwnedArgs, to: S) -> Result<S::Ok, S::Error> {
-        let mut encoded = BytesMut::new();
-        write_request(&mut encoded, args.as_args().iter());
-        to.serialize_bytes(&encoded)
+        to.serialize_bytes(&encode::request(args.as_args()))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<OwnedArgs, D::Error> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use annulet_commands::{BlockingSpec, DatabaseAccess, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
-use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
+use annulet_resp::{Args, Error, OwnedArgs, Reply};
 use annulet_ring::Slot;
 use annulet_store::Db;
 use bytes::BytesMut;
@@ -35,6 +35,7 @@ use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
 use crate::state::stats::CauseKind;
+use crate::util::encode;
 use crate::util::notify::{self, Cancellation};
 
 /// A blocking command such as BLPOP may name at most this many keys. Each key takes memory on the node that owns it. The client may be
@@ -312,8 +313,7 @@ async fn ask(
     // A node without a lease may not have heard that the client's user has lost its permissions.
     let route = shared.route(&view, slot).filter(|_| shared.node.network.lease.is_valid());
     let Some(route) = route else { return Ok(WaitOutcome::NotRun) };
-    let mut request = BytesMut::new();
-    write_request(&mut request, args.as_args().iter());
+    let request = encode::request(args.as_args());
     // Each sign of life of the owner extends this deadline.
     let keepalive_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
     let deadline =

@@ -6,13 +6,14 @@ use annulet_commands::{
     FunctionChange, FunctionLibraries, Mode, RunningFunction, Spec, write_function_stats,
 };
 use annulet_net::{clock, task};
-use annulet_resp::{Args, Error, Reply, Version};
+use annulet_resp::{Args, Error, Version};
 use bytes::BytesMut;
 
 use super::settings;
 use crate::peer::scripts::LongestFunction;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange};
 use crate::session::connection::state::ConnectionState;
+use crate::util::encode;
 
 /// Runs FUNCTION LOAD, RESTORE, DELETE or FLUSH. Returns the reply only when every node of the cluster has the new libraries.
 pub(crate) async fn change(
@@ -37,9 +38,7 @@ pub(crate) async fn change(
         if settings::change(shared, ConfigChange::of_functions(&libraries)).await?
             == ChangeOutcome::Applied
         {
-            let mut out = BytesMut::new();
-            change.reply(&mut Reply::new(&mut out, Version::default()));
-            return Ok(out);
+            return Ok(encode::reply(Version::default(), |reply| change.reply(reply)));
         }
     }
 }
@@ -58,11 +57,6 @@ pub(crate) async fn stats(shared: &ConnectionState) -> BytesMut {
         .chain(shared.node.slots.busy.running_function())
         .max_by_key(|it| it.duration_ms);
     let version = shared.on_connection(|it| it.session.version).await.unwrap_or_default();
-    let mut out = BytesMut::new();
-    write_function_stats(
-        &shared.node.scripts.cache.functions(),
-        running,
-        &mut Reply::new(&mut out, version),
-    );
-    out
+    let functions = shared.node.scripts.cache.functions();
+    encode::reply(version, |reply| write_function_stats(&functions, running, reply))
 }

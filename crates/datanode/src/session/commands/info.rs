@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulet_commands::{Mode, is_info_section_wanted};
 use annulet_net::clock;
-use annulet_resp::{Args, Reply, Version};
+use annulet_resp::{Args, Version};
 use bytes::BytesMut;
 
 use crate::info::metrics;
@@ -14,6 +14,7 @@ use crate::info::server_view::host_and_port;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::peer::requests::CountDatabases;
 use crate::session::connection::state::ConnectionState;
+use crate::util::encode;
 use crate::util::notify;
 
 /// INFO waits at most this many milliseconds for the key counts of other nodes. It then omits their databases instead of failing,
@@ -39,9 +40,7 @@ pub(crate) async fn run(shared: &ConnectionState, args: Args<'_>, version: Versi
     let mut figures = MetricsSnapshot::new(&shared.node, shared.mode, port).in_database(db);
     figures.cluster_counts = Some(counts);
     let text = metrics::info(&figures, &|name, usual| is_info_section_wanted(name, usual, args));
-    let mut out = BytesMut::new();
-    Reply::new(&mut out, version).verbatim("txt", &text);
-    out
+    encode::reply(version, |reply| reply.verbatim("txt", &text))
 }
 
 /// Collects the key count of each unsharded database (a database that is kept whole on one node). A database is left out if its node

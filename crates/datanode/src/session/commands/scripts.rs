@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec, compile_script};
 use annulet_net::{clock, task};
-use annulet_resp::{Args, Error, Reply, Version};
+use annulet_resp::{Args, Error, Version};
 use bytes::BytesMut;
 
 use super::local;
@@ -15,6 +15,7 @@ use crate::peer::scripts::{self, FlushScripts, KillScripts, ScriptText, StoreScr
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
+use crate::util::encode;
 use crate::util::notify::Cancellation;
 
 /// As in Redis, SCRIPT KILL waits until a running script has ended or has exceeded `busy-reply-threshold`. Meanwhile it polls the
@@ -51,9 +52,7 @@ pub(super) async fn kill(shared: &ConnectionState, scope: KillScope) -> Result<B
             outcome => break outcome.check()?,
         }
     }
-    let mut out = BytesMut::new();
-    Reply::new(&mut out, Version::default()).ok();
-    Ok(out)
+    Ok(encode::reply(Version::default(), |reply| reply.ok()))
 }
 
 /// Runs SCRIPT EXISTS. Scripts that are missing from this node's cache are first fetched from the other nodes.
@@ -77,9 +76,7 @@ pub(super) async fn load(shared: &ConnectionState, args: Args<'_>) -> Result<Byt
     if let Some(cached) = node.scripts.cache.find(sha1) {
         shared.peers().broadcast(&StoreScript(ScriptText::of(&cached))).await;
     }
-    let mut out = BytesMut::new();
-    Reply::new(&mut out, Version::default()).bulk(sha1.to_string().as_bytes());
-    Ok(out)
+    Ok(encode::reply(Version::default(), |reply| reply.bulk(sha1.to_string().as_bytes())))
 }
 
 /// Runs SCRIPT FLUSH on this node, and then on all other nodes.

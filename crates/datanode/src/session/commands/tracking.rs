@@ -12,8 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulet_commands::{Flags, NodeCommand, Run, Session, Spec, TrackingOptions, Transaction};
-use annulet_resp::{Args, Reply, Version};
-use bytes::BytesMut;
+use annulet_resp::{Args, Version};
 
 use super::blocking;
 use super::transaction_queue::TransactionQueue;
@@ -22,6 +21,7 @@ use crate::session::connection::Connection;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::request::{BatchFlow, Request};
 use crate::state::stats::ReadKeys;
+use crate::util::encode;
 
 /// CLIENT TRACKING remembers at most this many keys of one command. After a read of more keys, the client's whole cache is invalidated
 /// instead.
@@ -233,8 +233,7 @@ pub(crate) fn take_invalidations(connection: &mut Connection) {
     if version == Version::Resp2 && !connection.session.is_subscribed() {
         return;
     }
-    let mut pushes = BytesMut::new();
-    inbox.write(&mut Reply::new(&mut pushes, version));
+    let pushes = encode::reply(version, |reply| inbox.write(reply));
     if connection.shared.blocking.is_blocked.get() {
         return connection
             .shared

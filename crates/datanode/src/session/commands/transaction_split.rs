@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use annulet_commands::{Run, Spec};
-use annulet_resp::{Reply, write_request};
+use annulet_resp::Reply;
 use annulet_ring::Slot;
-use bytes::BytesMut;
 
 use crate::exec::call::RequestHead;
 use crate::session::connection::request::Request;
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
+use crate::util::encode;
 
 /// A multi-key command inside MULTI, such as MGET, that was split into one smaller command (a part) per slot.
 pub(crate) struct SplitCommand {
@@ -34,9 +34,7 @@ impl SplitCommand {
         let keys: Vec<_> = keys.into_values().collect();
         let request = |keys: &Vec<usize>| {
             let part = split.part(keys);
-            let mut request = BytesMut::new();
-            write_request(&mut request, part.as_args().iter());
-            (part.as_args().at(1).to_vec(), request.to_vec())
+            (part.as_args().at(1).to_vec(), encode::request(part.as_args()).to_vec())
         };
         let requests = keys.iter().map(request).collect();
         Some(Self { requests, spec, keys })

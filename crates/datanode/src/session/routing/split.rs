@@ -42,6 +42,7 @@ use crate::session::retry::Retry;
 use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, UNLIMITED_WINDOW};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
+use crate::util::encode;
 use crate::util::notify::Signal;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
@@ -536,8 +537,7 @@ pub(crate) fn send(
     deadline: u64,
     args: Args<'_>,
 ) -> PendingResponse {
-    let mut request = BytesMut::new();
-    write_request(&mut request, args.iter());
+    let request = encode::request(args);
     stats::add(&shared.node.stats.forwarded, 1);
     exchange(&route.owner, deadline, !head.spec.is_write(), None, |id, out| {
         let budget_ms = deadline.saturating_sub(clock::boot_millis());

@@ -4,12 +4,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{Denial, DenialReason, Spec, TABLE, number};
-use annulet_resp::{Args, Error, Reply, Version};
+use annulet_resp::{Args, Error, Version};
 use annulet_store::ColdBox;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::monitored_calls::MonitoredCall;
 use super::slow_log::{SlowCall, SlowLog};
+use crate::util::encode;
 
 /// Longest error code that is counted by its name, in bytes.
 const CODE_BYTES_MAX: usize = 32;
@@ -137,9 +138,7 @@ pub(crate) struct CallCount {
 impl Completion {
     /// Returns an error reply, which is the same in both protocol versions.
     pub(crate) fn error(error: &Error, report: CallReport) -> Self {
-        let mut reply = BytesMut::new();
-        Reply::new(&mut reply, Version::Resp2).error(error);
-        Self { reply, report }
+        Self { reply: encode::reply(Version::Resp2, |reply| reply.error(error)), report }
     }
 
     /// Returns the error that the reply consists of.
