@@ -12,6 +12,8 @@ pub(crate) mod pending_messages;
 
 use std::sync::Arc;
 
+use annulet_resp::Reply;
+
 use self::broker::PubSubBroker;
 use self::held_messages::HeldMessages;
 use self::key_events::KeyEvents;
@@ -57,4 +59,20 @@ impl PubSub {
     pub(crate) fn is_publishing_paused(&self) -> bool {
         self.broker.is_full() || self.holds_too_many_messages()
     }
+}
+
+/// Writes the confirmation that one subscription has begun or ended. `count` is the number of subscriptions that the client has now.
+pub(crate) fn write_change(
+    word: &[u8],
+    channel: Option<&[u8]>,
+    count: usize,
+    reply: &mut Reply<'_>,
+) {
+    reply.push(3);
+    reply.bulk(word);
+    match channel {
+        Some(channel) => reply.bulk(channel),
+        None => reply.null(),
+    }
+    reply.integer(count as i64);
 }

@@ -20,6 +20,7 @@ use super::directory::Sentinel;
 use super::events::{Event, Subscriber};
 use super::masters::Masters;
 use super::subcommands::ClientView;
+use crate::pubsub::write_change;
 
 /// The limits of a request. The longest arguments are passwords.
 const LIMITS: Limits =
@@ -374,13 +375,7 @@ impl<'a> Connection<'a> {
     }
 
     fn confirm(&self, command: &str, name: Option<&[u8]>, reply: &mut Reply<'_>) {
-        reply.push(3);
-        reply.bulk(command.as_bytes());
-        match name {
-            Some(name) => reply.bulk(name),
-            None => reply.null(),
-        }
-        reply.integer(self.subscriptions.len() as i64);
+        write_change(command.as_bytes(), name, self.subscriptions.len(), reply);
     }
 
     /// Returns the events since the last call.

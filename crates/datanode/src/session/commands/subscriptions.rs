@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::pubsub::broker::Mailbox;
+use crate::pubsub::write_change;
 use crate::session::barrier;
 use crate::session::connection::Connection;
 use crate::session::connection::request::{BatchFlow, Request};
@@ -199,7 +200,7 @@ impl Subscriber {
         for channel in request.args.iter().skip(1) {
             subscriptions.add(node, kind, channel);
             let count = subscriptions.count(kind);
-            write_change((word, Some(channel), count), request.version, &mut out);
+            write_change(word, Some(channel), count, &mut Reply::new(&mut out, request.version));
         }
         show_counts(connection, subscriptions.shown_counts());
         out
@@ -229,11 +230,11 @@ impl Subscriber {
                 subscriptions.remove(node, kind, channel);
                 subscriptions.count(kind)
             });
-            write_change((word, Some(channel), count), request.version, &mut out);
+            write_change(word, Some(channel), count, &mut Reply::new(&mut out, request.version));
         }
         if channels.is_empty() {
             let count = self.subscriptions.as_ref().map_or(0, |it| it.count(kind));
-            write_change((word, None, count), request.version, &mut out);
+            write_change(word, None, count, &mut Reply::new(&mut out, request.version));
         }
         if let Some(subscriptions) = &mut self.subscriptions {
             subscriptions.has_caught_up = false;
@@ -384,21 +385,4 @@ fn publish_or_inspect(
         _ => channels.inspect(command, args, mode, reply)?,
     }
     Ok(())
-}
-
-/// Writes the confirmation that one subscription has begun or ended. It includes the number of subscriptions that the client has
-/// now.
-fn write_change(
-    (word, channel, count): (&[u8], Option<&[u8]>, usize),
-    version: Version,
-    out: &mut BytesMut,
-) {
-    let mut reply = Reply::new(out, version);
-    reply.push(3);
-    reply.bulk(word);
-    match channel {
-        Some(channel) => reply.bulk(channel),
-        None => reply.null(),
-    }
-    reply.integer(count as i64);
 }
