@@ -64,18 +64,63 @@ pub(crate) struct ReadTracker {
 impl ReadTracker {
     /// Registers the keys that a request will read for CLIENT TRACKING. With REDIRECT it stores them in `deferred` instead, for the
     /// caller to pass to [`Self::after_request`]. Returns `BatchFlow::Hold` if the request must wait for earlier requests.
+    /// Calling it again for the same request is harmless.
     pub(crate) fn before_request(
         &self,
         connection: &Connection,
         queue: Option<&TransactionQueue>,
         node: &Node,
-        request: &Request<'_>,
+        &Request { spec, args, .. }: &Request<'_>,
         deferred: &mut Option<DeferredRead>,
     ) -> BatchFlow {
         if self.memory_bytes() > DEFERRED_BYTES_MAX {
             return BatchFlow::Hold;
         }
-        track_reads(connection, queue, node, request, deferred)
+        let Some(&TrackingOptions { mode, redirect, .. }) = connection.session.tracking.as_deref()
+        else {
+            return BatchFlow::Continue;
+        };
+        let id = connection.session.id;
+        let mut has_caching_flag = connection.session.has_caching_flag;
+        let mut reports_reads = false;
+        let mut is_report_tracked = false;
+        let mut visit = |spec: &Spec, args: Args<'_>| {
+            has_caching_flag |= spec.node_command() == Some(NodeCommand::Caching)
+                && mode.accepts_caching(args.at(2));
+            let is_tracked = mode.tracks_read(has_caching_flag);
+            let is_read = spec.flags.contains(Flags::READ);
+            let may_block = queue.is_none() && matches!(blocking::timeout(spec, args), Ok(Some(_)));
+            // The keys of a script are not known yet, and invalidations overtake the reply to a blocking command.
+            if spec.is_script() || is_read && may_block {
+                reports_reads = true;
+                is_report_tracked |= is_tracked;
+            } else if is_read && is_tracked {
+                match spec.keys.positions(args) {
+                    keys if redirect.is_some() => {
+                        let read = deferred.get_or_insert_with(|| DeferredRead {
+                            keys: ReadKeys::default(),
+                            position: node.pubsub.broker.history_position(),
+                            last_missing: None,
+                        });
+                        keys.for_each(|at| read.keys.add(args.at(at)));
+                    }
+                    keys if keys.len() > KEYS_MAX => node.pubsub.broker.invalidate_all_for(id),
+                    keys => keys.for_each(|at| node.pubsub.broker.track(id, args.at(at))),
+                }
+            }
+        };
+        match (queue, spec.run) {
+            (None, _) => visit(spec, args),
+            (Some(queue), Run::Transaction(Transaction::Exec)) => queue.for_each_command(visit),
+            (Some(_), _) => {}
+        }
+        if reports_reads {
+            if !connection.shared.is_idle() {
+                return BatchFlow::Hold;
+            }
+            node.pubsub.broker.expect_reads(id, is_report_tracked);
+        }
+        BatchFlow::Continue
     }
 
     /// Does the CLIENT TRACKING work after a request has started: keeps the keys in `deferred` until the request's reply has been
@@ -158,62 +203,6 @@ pub(crate) fn apply_options(connection: &Connection) {
     node.pubsub.broker.set_tracking(id, options.clone());
     connection.record.session().tracking.clone_from(options);
     connection.shared.tracker_id.set(if options.is_some() { id } else { 0 });
-}
-
-/// Registers the keys that a request will read for CLIENT TRACKING. With REDIRECT it adds them to `deferred` instead. Returns
-/// `BatchFlow::Hold` if the request must wait for earlier requests. Calling it again for the same request is harmless.
-fn track_reads(
-    connection: &Connection,
-    queue: Option<&TransactionQueue>,
-    node: &Node,
-    &Request { spec, args, .. }: &Request<'_>,
-    deferred: &mut Option<DeferredRead>,
-) -> BatchFlow {
-    let Some(&TrackingOptions { mode, redirect, .. }) = connection.session.tracking.as_deref()
-    else {
-        return BatchFlow::Continue;
-    };
-    let id = connection.session.id;
-    let mut has_caching_flag = connection.session.has_caching_flag;
-    let mut reports_reads = false;
-    let mut is_report_tracked = false;
-    let mut visit = |spec: &Spec, args: Args<'_>| {
-        has_caching_flag |=
-            spec.node_command() == Some(NodeCommand::Caching) && mode.accepts_caching(args.at(2));
-        let is_tracked = mode.tracks_read(has_caching_flag);
-        let is_read = spec.flags.contains(Flags::READ);
-        let may_block = queue.is_none() && matches!(blocking::timeout(spec, args), Ok(Some(_)));
-        // The keys of a script are not known yet, and invalidations overtake the reply to a blocking command.
-        if spec.is_script() || is_read && may_block {
-            reports_reads = true;
-            is_report_tracked |= is_tracked;
-        } else if is_read && is_tracked {
-            match spec.keys.positions(args) {
-                keys if redirect.is_some() => {
-                    let read = deferred.get_or_insert_with(|| DeferredRead {
-                        keys: ReadKeys::default(),
-                        position: node.pubsub.broker.history_position(),
-                        last_missing: None,
-                    });
-                    keys.for_each(|at| read.keys.add(args.at(at)));
-                }
-                keys if keys.len() > KEYS_MAX => node.pubsub.broker.invalidate_all_for(id),
-                keys => keys.for_each(|at| node.pubsub.broker.track(id, args.at(at))),
-            }
-        }
-    };
-    match (queue, spec.run) {
-        (None, _) => visit(spec, args),
-        (Some(queue), Run::Transaction(Transaction::Exec)) => queue.for_each_command(visit),
-        (Some(_), _) => {}
-    }
-    if reports_reads {
-        if !connection.shared.is_idle() {
-            return BatchFlow::Hold;
-        }
-        node.pubsub.broker.expect_reads(id, is_report_tracked);
-    }
-    BatchFlow::Continue
 }
 
 /// Returns whether CLIENT TRACKING invalidations are waiting for this client, and can be sent now.
