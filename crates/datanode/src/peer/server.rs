@@ -89,13 +89,12 @@ async fn answer_link(
     deferred: &Rc<DeferredReplies>,
 ) -> Result<(), LinkError> {
     let mut parser = RequestParser::new(LIMITS);
-    let mut stop = node.lifecycle.stop.subscribe();
     let mut deposed = node.lifecycle.deposed.subscribe();
     // After a failover some answers would wait for a disk that hangs. The end of the link makes the sender retry all its requests.
     let mut stopped = pin!(async {
         tokio::select! {
             biased;
-            _ = stop.wait_for(|stop| *stop) => {}
+            () = node.lifecycle.stopped() => {}
             _ = deposed.changed(), if !mutant::is(Mutant::M30) => {}
         }
     });

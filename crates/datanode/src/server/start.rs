@@ -1,7 +1,6 @@
 //! Starting, draining and stopping a DataNode.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -338,11 +337,8 @@ impl DataNode {
             *self.node.network.control_link.borrow(),
             ControlLinkState::Linked | ControlLinkState::Unreachable | ControlLinkState::Diverged
         );
-        let Some(log) = self
-            .node
-            .durability
-            .log()
-            .filter(|_| has_started && !*self.node.lifecycle.stop.borrow())
+        let Some(log) =
+            self.node.durability.log().filter(|_| has_started && !self.node.lifecycle.is_stopped())
         else {
             return Ok(());
         };
@@ -539,13 +535,8 @@ async fn reopen(state: &mut watch::Receiver<ClientPortState>, address: &str) -> 
 
 /// Accepts one connection; `None` when the node has stopped.
 pub(crate) async fn next_connection(node: &Node, listener: &TcpListener) -> Option<TcpStream> {
-    let mut stop = node.lifecycle.stop.subscribe();
     loop {
-        let accepted: io::Result<(TcpStream, SocketAddr)> = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = stop.wait_for(|stop| *stop) => return None,
-        };
-        match accepted {
+        match node.lifecycle.until_stopped(listener.accept()).await? {
             // The connection is already broken: accept the next one.
             Ok((stream, _)) if tcp::tune(&stream).is_err() => {}
             Ok((stream, _)) => return Some(stream),
