@@ -155,10 +155,7 @@ impl BatchSender {
         let member = view.member(&self.to.id).filter(|member| member.node == self.to)?;
         let link = self.worker.local::<PeerLinks>().to(&self.node, &self.worker, member);
         let deadline = clock::boot_millis() + ATTEMPT_MS;
-        match exchange(&link, deadline, true, None, |id, out| batch.encode(id, out))
-            .response()
-            .await
-        {
+        match exchange(&link, deadline, true, |id, out| batch.encode(id, out)).response().await {
             PeerResponse::Answer(parts) => {
                 let answer = Acknowledgement::decode(parts.first()?);
                 self.note_contact(answer.is_some());

@@ -266,8 +266,7 @@ async fn keys_is_refused_if_its_names_exceed_the_room_of_this_node_or_of_the_ask
         let request =
             Gather { db: Db::default(), topology: u64::MAX, slots, key_list_bytes_max, command };
         let mut names = 0;
-        let rest =
-            request.handle_in_parts(&member.node, |part| names += part.result.items_len()).await;
+        let rest = request.handle(&member.node, |part| names += part.result.items_len()).await;
         assert_eq!(rest.ok().map(|rest| names + rest.result.items_len()), expected, "{pattern}");
     }
 }

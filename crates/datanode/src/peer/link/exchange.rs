@@ -58,12 +58,31 @@ impl PendingResponse {
 
 /// Sends one request to another node, and returns a handle for awaiting the outcome. `encode` gets the id of the request and writes
 /// the message. `deadline` is in milliseconds since boot. For `is_repeatable`, see [`ResponseHandler::is_repeatable`].
-/// `on_parked` is given for a long poll: a command such as BLPOP that is meant to wait at the other node.
 pub(crate) fn exchange(
     link: &PeerLink,
     deadline: u64,
     is_repeatable: bool,
+    encode: impl FnOnce(u64, &mut BytesMut),
+) -> PendingResponse {
+    send(link, deadline, None, is_repeatable, encode)
+}
+
+/// Sends a request like [`exchange`], for a command such as BLPOP that is meant to wait at the other node.
+pub(crate) fn long_poll(
+    link: &PeerLink,
+    deadline: u64,
+    is_repeatable: bool,
+    on_parked: impl Fn(LargeAnswer) + 'static,
+    encode: impl FnOnce(u64, &mut BytesMut),
+) -> PendingResponse {
+    send(link, deadline, Some(Box::new(on_parked)), is_repeatable, encode)
+}
+
+fn send(
+    link: &PeerLink,
+    deadline: u64,
     on_parked: Option<OnParked>,
+    is_repeatable: bool,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
     let (sender, receiver) = oneshot::channel();

@@ -40,7 +40,11 @@ impl PeerRequest for DiskRequest {
     const MAY_WAIT: bool = true;
     type Response = Option<DiskReply>;
 
-    async fn handle(self, node: &Node) -> Result<Option<DiskReply>, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Option<DiskReply>),
+    ) -> Result<Option<DiskReply>, Error> {
         let Some(persistence) = &node.durability.persistence else { return Ok(None) };
         match self {
             Self::Status => {}

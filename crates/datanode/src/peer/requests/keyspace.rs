@@ -56,12 +56,7 @@ impl PeerRequest for Gather {
         resolve(self.command.as_args()).is_ok_and(|spec| spec.is_write())
     }
 
-    /// Drops the partial results.
-    async fn handle(self, node: &Node) -> Result<GatherPart, Error> {
-        self.handle_in_parts(node, drop).await
-    }
-
-    async fn handle_in_parts(
+    async fn handle(
         self,
         node: &Node,
         mut send_part: impl FnMut(GatherPart),
@@ -98,7 +93,7 @@ impl PeerRequest for Scan {
     const MAY_WAIT: bool = true;
     type Response = ScanPage;
 
-    async fn handle(self, node: &Node) -> Result<ScanPage, Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(ScanPage)) -> Result<ScanPage, Error> {
         let args = self.command.as_args();
         let spec = resolve(args)?;
         let Run::Scan = spec.run else { return Err(wrong_command()) };
@@ -119,7 +114,11 @@ impl PeerRequest for CountDatabases {
     const NAME: &'static str = "CountDatabases";
     type Response = UnshardedDbSizes;
 
-    async fn handle(self, node: &Node) -> Result<UnshardedDbSizes, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(UnshardedDbSizes),
+    ) -> Result<UnshardedDbSizes, Error> {
         let mut counts = UnshardedDbSizes::default();
         counts.count_local(&node.memory);
         Ok(counts)
@@ -144,7 +143,7 @@ impl PeerRequest for ApplyCopy {
     const MAY_WAIT: bool = true;
     type Response = ();
 
-    async fn handle(self, node: &Node) -> Result<(), Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
         apply_copy(node, self.attempt, self.db, &self.effects).await
     }
 }

@@ -148,7 +148,7 @@ impl<'a> Peers<'a> {
         deadline: u64,
     ) -> PendingCall<R> {
         let link = self.worker.local::<PeerLinks>().to(self.node, self.worker, member);
-        let pending = exchange(&link, deadline, !request.expires(), None, |id, out| {
+        let pending = exchange(&link, deadline, !request.expires(), |id, out| {
             CallFrame { id, name: R::NAME, body: &codec::encode(request) }.encode(out);
         });
         PendingCall { pending, request: PhantomData }
@@ -190,7 +190,7 @@ impl<'a> Peers<'a> {
     }
 
     async fn handle_locally<R: PeerRequest>(self, request: R) -> Result<R::Response, AskError> {
-        request.handle(self.node).await.map_err(AskError::Failed)
+        request.handle(self.node, drop).await.map_err(AskError::Failed)
     }
 }
 

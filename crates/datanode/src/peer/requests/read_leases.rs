@@ -44,7 +44,11 @@ impl PeerRequest for AcquireLeases {
     const MAY_WAIT: bool = true;
     type Response = Vec<Option<CachedReply>>;
 
-    async fn handle(self, node: &Node) -> Result<Self::Response, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Self::Response),
+    ) -> Result<Self::Response, Error> {
         let is_granting = read_leases::is_granting(node, self.holder);
         let mut hold = Hold::default();
         let mut grant = |read: &LeasedRead| {
@@ -82,7 +86,11 @@ impl PeerRequest for RenewLeases {
     const NAME: &'static str = "RenewLeases";
     type Response = Vec<u64>;
 
-    async fn handle(self, node: &Node) -> Result<Self::Response, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Self::Response),
+    ) -> Result<Self::Response, Error> {
         let Self { holder, leases } = self;
         let is_granting = read_leases::is_granting(node, holder);
         let renew = |it: &Renewal| {
@@ -101,7 +109,7 @@ impl PeerRequest for RecallLeases {
     const NAME: &'static str = "RecallLeases";
     type Response = ();
 
-    async fn handle(self, node: &Node) -> Result<(), Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
         let now_ms = clock::boot_millis();
         self.0.iter().for_each(|number| node.network.near_cache.recall(*number, now_ms));
         Ok(())

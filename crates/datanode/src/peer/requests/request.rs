@@ -29,16 +29,13 @@ pub(crate) trait PeerRequest: Serialize + DeserializeOwned + 'static {
 
     /// Runs the request on the node that has received it, and returns the response.
     ///
+    /// A slow handler calls `send_part` with partial responses. Each part restarts the timeout at the sending node.
+    ///
     /// # Errors
     /// Returns the error reply for the client whose command has caused the request, such as `-BUSY`.
-    async fn handle(self, node: &Node) -> Result<Self::Response, Error>;
-
-    /// Like [`Self::handle`]. A slow handler calls `send_part` with partial responses. Each part restarts the timeout at the sending node.
-    async fn handle_in_parts(
+    async fn handle(
         self,
         node: &Node,
-        _send_part: impl FnMut(Self::Response),
-    ) -> Result<Self::Response, Error> {
-        self.handle(node).await
-    }
+        send_part: impl FnMut(Self::Response),
+    ) -> Result<Self::Response, Error>;
 }

@@ -75,7 +75,7 @@ impl PeerRequest for StoreScript {
         true
     }
 
-    async fn handle(self, node: &Node) -> Result<(), Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
         self.0.store(node);
         Ok(())
     }
@@ -93,7 +93,7 @@ impl PeerRequest for FlushScripts {
         true
     }
 
-    async fn handle(self, node: &Node) -> Result<(), Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
         node.scripts.cache.flush();
         Ok(())
     }
@@ -123,7 +123,7 @@ impl PeerRequest for KillScripts {
         true
     }
 
-    async fn handle(self, node: &Node) -> Result<KillOutcome, Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(KillOutcome)) -> Result<KillOutcome, Error> {
         Ok(self.run(node))
     }
 }
@@ -150,7 +150,11 @@ impl PeerRequest for LongestFunction {
     const NAME: &'static str = "LongestFunction";
     type Response = Option<RemoteFunction>;
 
-    async fn handle(self, node: &Node) -> Result<Option<RemoteFunction>, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Option<RemoteFunction>),
+    ) -> Result<Option<RemoteFunction>, Error> {
         let running = node.slots.busy.running_function();
         Ok(running.map(|it| RemoteFunction { request: it.request, duration_ms: it.duration_ms }))
     }
@@ -168,7 +172,11 @@ impl PeerRequest for GetScripts {
     const NAME: &'static str = "GetScripts";
     type Response = Vec<ScriptText>;
 
-    async fn handle(self, node: &Node) -> Result<Vec<ScriptText>, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Vec<ScriptText>),
+    ) -> Result<Vec<ScriptText>, Error> {
         let known = self.0.iter().filter_map(|id| node.scripts.cache.find(id.0));
         Ok(known.map(|cached| ScriptText::of(&cached)).collect())
     }
@@ -193,7 +201,7 @@ impl PeerRequest for ListScripts {
     const NAME: &'static str = "ListScripts";
     type Response = ScriptPage;
 
-    async fn handle(self, node: &Node) -> Result<ScriptPage, Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(ScriptPage)) -> Result<ScriptPage, Error> {
         let mut page = ScriptPage { scripts: Vec::new(), next: None };
         let mut bytes = 0;
         let later = node.scripts.cache.inserted_after(self.cursor);

@@ -24,7 +24,7 @@ impl PeerRequest for AnnounceSwitch {
     const MAY_WAIT: bool = false;
     type Response = ();
 
-    async fn handle(self, node: &Node) -> Result<(), Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
         let Self { addresses, base_version, is_stored } = self;
         node.clients.sentinel_switches.announce(
             &addresses,

@@ -26,7 +26,7 @@ impl PeerRequest for CountReplicas {
     const MAY_WAIT: bool = true;
     type Response = ReplicaCount;
 
-    async fn handle(self, node: &Node) -> Result<ReplicaCount, Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(ReplicaCount)) -> Result<ReplicaCount, Error> {
         Ok(count_acknowledgements(node, &self.slots, self.wanted, self.budget_ms).await)
     }
 }
@@ -45,7 +45,7 @@ impl PeerRequest for AppliedVersion {
     const NAME: &'static str = "AppliedVersion";
     type Response = u64;
 
-    async fn handle(self, node: &Node) -> Result<u64, Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(u64)) -> Result<u64, Error> {
         Ok(assignment::applied_version(node, self.includes_pause))
     }
 }
@@ -61,7 +61,7 @@ impl PeerRequest for CheckSettings {
     const NAME: &'static str = "CheckSettings";
     type Response = ();
 
-    async fn handle(self, node: &Node) -> Result<(), Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
         settings::check_memory(node, &self.values)
     }
 }

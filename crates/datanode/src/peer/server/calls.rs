@@ -81,8 +81,7 @@ fn serve_as<R: PeerRequest>(
 /// Runs the handler of a request from another node, and queues the response for sending to that node.
 async fn answer<R: PeerRequest>(node: &Node, id: u64, request: R, deferred: &DeferredReplies) {
     let began_ms = clock::boot_millis();
-    let outcome =
-        request.handle_in_parts(node, |part| deferred.add_part(id, &codec::encode(&part))).await;
+    let outcome = request.handle(node, |part| deferred.add_part(id, &codec::encode(&part))).await;
     deferred.explain_call(node, id, began_ms);
     match outcome {
         Ok(response) => deferred.respond(id, &codec::encode(&response)),

@@ -22,7 +22,7 @@ use crate::exec::blocking::{CHECK_INTERVAL, WaitOutcome};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::exec::wait_reason::WaitReason;
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
-use crate::peer::{POP_LEASE_END_MS, PeerResponse, exchange};
+use crate::peer::{POP_LEASE_END_MS, PeerResponse, long_poll};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::features::{BlockedCall, RemoteWait};
@@ -327,8 +327,8 @@ async fn ask(
     let window_bytes = shared.frame_window(1).min(LARGE_REPLY_BYTES as u32);
     let client = Rc::clone(shared);
     let reply_index = command.reply_index;
-    let on_parked = Box::new(move |answer| large_reply::fetch(&client, reply_index, 1, answer));
-    let answer = exchange(&route.owner, deadline, is_repeatable, Some(on_parked), |id, out| {
+    let on_parked = move |answer| large_reply::fetch(&client, reply_index, 1, answer);
+    let answer = long_poll(&route.owner, deadline, is_repeatable, on_parked, |id, out| {
         request_id = id;
         BlockRequest {
             id,

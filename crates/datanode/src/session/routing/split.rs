@@ -539,7 +539,7 @@ pub(crate) fn send(
 ) -> PendingResponse {
     let request = encode::request(args);
     stats::add(&shared.node.stats.forwarded, 1);
-    exchange(&route.owner, deadline, !head.spec.is_write(), None, |id, out| {
+    exchange(&route.owner, deadline, !head.spec.is_write(), |id, out| {
         let budget_ms = deadline.saturating_sub(clock::boot_millis());
         ForwardRequest { id, budget_ms, ..single_command(shared, &route, head, &request, &[]) }
             .encode(out);

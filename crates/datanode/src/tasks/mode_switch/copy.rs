@@ -244,7 +244,7 @@ impl<'a> DatabaseCopy<'a> {
         }
         debug_assert!(self.batch.is_empty(), "every owner is a member");
         if let Some(request) = local {
-            let applied = request.handle(self.node).await;
+            let applied = request.handle(self.node, drop).await;
             applied.map_err(|error| refusal(&me.id, AskError::Failed(error)))?;
         }
         for (id, call) in calls {
