@@ -70,9 +70,6 @@ pub(crate) fn write_change(
 ) {
     reply.push(3);
     reply.bulk(word);
-    match channel {
-        Some(channel) => reply.bulk(channel),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(channel);
     reply.integer(count as i64);
 }

@@ -1,6 +1,7 @@
 //! A node with a frozen slot: which commands wait for it, and how many may. The test plays the clients and the other
 //! node.
 
+mod closing_links;
 mod fragments;
 mod handshake;
 mod key_counts;

@@ -83,7 +83,7 @@ fn pending(stream: &mut Stream, count: u64) {
             let id = id(10 * number + index as u64);
             StreamDelivery { id, time, count: 1 }
         });
-        let deliveries = StreamDeliveries::given(&some);
+        let deliveries = StreamDeliveries::Given(&some);
         let consumer: &[u8] = &[b'a' + (number % 10) as u8];
         stream.apply(StreamEdit::Deliver { group: GROUP, consumer, deliveries });
     };
@@ -98,7 +98,7 @@ fn pending(stream: &mut Stream, count: u64) {
     time("acknowledge", count, || {
         for number in 0..count {
             let ids = &[id(number)];
-            stream.apply(StreamEdit::Acknowledge { group: GROUP, ids: StreamIds::given(ids) });
+            stream.apply(StreamEdit::Acknowledge { group: GROUP, ids: StreamIds::Given(ids) });
         }
     });
 }

@@ -69,7 +69,7 @@ pub(crate) async fn run(args: &DatanodeArgs, log_level: Option<&str>) -> CliResu
     tokio::select! {
         outcome = stop => outcome,
         signal = signals.next() => Err(CliError::Failed(match node.is_persistent() {
-            true => format!("{signal} again: stopped before the log was synced"),
+            true => format!("{signal} again: stopped immediately; the log may not be synced"),
             false => format!("{signal} again: stopped immediately; remaining keys without a replica are lost"),
         })),
     }

@@ -29,12 +29,12 @@ fn work(entries: &mut Entries<'_>, number: u64) {
     let seen = UnixMillis(NOW.0 + number);
     stream.apply(StreamEdit::SetConsumer { group, consumer, seen, active: None });
     let delivered = [StreamDelivery { id: last_id, time: seen, count: 1 }];
-    let deliveries = StreamDeliveries::given(&delivered);
+    let deliveries = StreamDeliveries::Given(&delivered);
     stream.apply(StreamEdit::Deliver { group, consumer, deliveries });
     let old = [id(number / 2)];
     match number % 5 {
-        0 => _ = stream.apply(StreamEdit::Remove { ids: StreamIds::given(&old) }),
-        1 => _ = stream.apply(StreamEdit::Acknowledge { group, ids: StreamIds::given(&old) }),
+        0 => _ = stream.apply(StreamEdit::Remove { ids: StreamIds::Given(&old) }),
+        1 => _ = stream.apply(StreamEdit::Acknowledge { group, ids: StreamIds::Given(&old) }),
         _ => {}
     }
 }

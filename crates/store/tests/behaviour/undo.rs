@@ -88,7 +88,7 @@ impl Operation {
                 ),
                 (_, false) => {
                     let delivery = [StreamDelivery { id, time: now, count: 1 }];
-                    let deliveries = StreamDeliveries::given(&delivery);
+                    let deliveries = StreamDeliveries::Given(&delivery);
                     self.edit::<Stream>(
                         entries,
                         now,

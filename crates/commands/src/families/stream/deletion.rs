@@ -110,13 +110,13 @@ pub(super) fn run(
     }
     let mut stream = cx.edit::<Stream>(key)?;
     for (group, ids) in &acknowledgements {
-        stream.apply(StreamEdit::Acknowledge { group, ids: StreamIds::given(ids) });
+        stream.apply(StreamEdit::Acknowledge { group, ids: StreamIds::Given(ids) });
     }
     if plan.deleted.is_empty() {
         drop(stream);
         cx.discard_change_events();
     } else {
-        stream.apply(StreamEdit::Remove { ids: StreamIds::given(&plan.deleted) });
+        stream.apply(StreamEdit::Remove { ids: StreamIds::Given(&plan.deleted) });
     }
     Ok(())
 }

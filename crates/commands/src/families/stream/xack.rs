@@ -39,7 +39,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         return Ok(());
     }
     let ids = ids::parse_all(args, 3)?;
-    let edit = StreamEdit::Acknowledge { group, ids: StreamIds::given(&ids) };
+    let edit = StreamEdit::Acknowledge { group, ids: StreamIds::Given(&ids) };
     let acknowledged = cx.edit::<Stream>(key)?.apply(edit);
     reply.integer(acknowledged as i64);
     Ok(())

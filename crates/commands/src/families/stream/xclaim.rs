@@ -100,10 +100,10 @@ impl Claims<'_> {
         let active = (!self.claimed.is_empty()).then_some(now);
         apply(StreamEdit::SetConsumer { group, consumer, seen: now, active });
         if !self.deleted.is_empty() {
-            apply(StreamEdit::Acknowledge { group, ids: StreamIds::given(&self.deleted) });
+            apply(StreamEdit::Acknowledge { group, ids: StreamIds::Given(&self.deleted) });
         }
         if !self.claimed.is_empty() {
-            let deliveries = StreamDeliveries::given(&self.claimed);
+            let deliveries = StreamDeliveries::Given(&self.claimed);
             apply(StreamEdit::Deliver { group, consumer, deliveries });
         }
     }

@@ -33,7 +33,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     let ids = ids::parse_all(args, 2)?;
     let mut stream = cx.edit::<Stream>(args.at(1))?;
-    let removed = stream.apply(StreamEdit::Remove { ids: StreamIds::given(&ids) });
+    let removed = stream.apply(StreamEdit::Remove { ids: StreamIds::Given(&ids) });
     drop(stream);
     if removed == 0 {
         cx.discard_change_events();

@@ -93,7 +93,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             stream.apply(StreamEdit::SetGroup { group, last_id, entries_read });
         }
         if !delivery.pending.is_empty() {
-            let deliveries = StreamDeliveries::given(&delivery.pending);
+            let deliveries = StreamDeliveries::Given(&delivery.pending);
             stream.apply(StreamEdit::Deliver { group, consumer, deliveries });
         }
         if !matches!(delivery.entries, DeliveredEntries::None) {

@@ -162,7 +162,7 @@ fn group(
         add(limit, stream, StreamEdit::SetConsumer { group, consumer, seen, active })?;
         let deliveries = (0..reader.count()?).map(|_| pending.remove(&id_of(reader.take(16)?)?));
         let deliveries: Vec<StreamDelivery> = deliveries.collect::<Option<_>>()?;
-        let deliveries = StreamDeliveries::given(&deliveries);
+        let deliveries = StreamDeliveries::Given(&deliveries);
         limit.apply(stream, StreamEdit::Deliver { group, consumer, deliveries })?;
     }
     // We cannot store pending entries without a consumer, which XNACK leaves, and must not drop them.

@@ -360,9 +360,8 @@ impl PeerLink {
                 (request.is_parked, request.room) = (false, room.map(Box::new));
                 request.deadline = clock::boot_millis() + request.timeout_ms;
             }
-            state
-                .output
-                .add_control(|out| write_request(out, [b"FETCH", id.to_string().as_bytes()]));
+            // Not through `state.output`, which a link that is given up discards while it still waits for its answers.
+            write_request(&mut socket.output, [b"FETCH", id.to_string().as_bytes()]);
         }
         if state.output.has_long() {
             // A long frame may take any time: its age is that of its last fragment.

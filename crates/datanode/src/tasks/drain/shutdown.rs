@@ -19,6 +19,8 @@ use crate::state::lifecycle::{ClientPortState, DrainState};
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
 const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+/// How long a node with a closed log waits for the last answers to reach other nodes. Its keys are unavailable meanwhile.
+const LINK_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long other connections stay open after those with blocking commands were closed.
 pub(crate) const CONSUMER_GRACE: Duration = Duration::from_secs(1);
 /// How long a connection may take to reach the end of a pipeline before it is closed in the middle of one.
@@ -147,7 +149,7 @@ pub(crate) async fn close_clients(node: &Node) {
     if *node.lifecycle.client_ports.borrow() == ClientPortState::Closed {
         return;
     }
-    let timeout = close_timeout(node);
+    let timeout = Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN);
     node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
     // A Celery worker records a job that it has popped on a second connection, and loses the job if that connection is closed.
     if node.clients.close_consumers() {
@@ -164,18 +166,14 @@ pub(crate) async fn close_clients(node: &Node) {
     node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
 }
 
-/// Asks the other nodes to close their links, and waits until they have done so. Each command that they have forwarded then has an
-/// answer that says whether it has run. The log must be closed, so that no write begins.
+/// Asks the other nodes to close their links, and waits [`LINK_CLOSE_TIMEOUT`] at most for that. A link closes when each command on it
+/// has an answer that says whether it has run. The log must be closed, so that no write begins.
 pub(crate) async fn close_links(node: &Node) {
     node.lifecycle.is_closing_links.send_replace(true);
     // Wakes the commands that wait for the log, which are answered as not run.
     node.slots.changed();
-    let _ = tokio::time::timeout(GRACE_TIMEOUT, node.lifecycle.is_closing_links.closed()).await;
-    until_none(close_timeout(node), || node.clients.parked_bytes() as usize).await;
-}
-
-fn close_timeout(node: &Node) -> Duration {
-    Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN)
+    let _ =
+        tokio::time::timeout(LINK_CLOSE_TIMEOUT, node.lifecycle.is_closing_links.closed()).await;
 }
 
 /// Waits until the count is zero, for `timeout` at most.

@@ -93,7 +93,7 @@ impl EditWriter<'_> {
                 let rest =
                     group.deliveries_from_position(consumer, (self.position - *start) as usize);
                 let some: Vec<_> = rest.take(DELIVERIES_MAX).collect();
-                let deliveries = StreamDeliveries::given(&some);
+                let deliveries = StreamDeliveries::Given(&some);
                 let consumer = consumer.name();
                 self.put(
                     StreamEdit::Deliver { group: name, consumer, deliveries },

@@ -80,11 +80,6 @@ fn difference(bytes: &mut ByteReader<'_>, from: u64) -> Option<u64> {
 }
 
 impl<'a, T: DeltaEncoded> DeltaList<'a, T> {
-    /// Returns the list of `items`.
-    pub fn given(items: &'a [T]) -> Self {
-        Self::Given(items)
-    }
-
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         let len = match self {
             Self::Given(items) => items.len() as u64,

@@ -129,7 +129,7 @@ impl Change {
                 edits.for_each(|edit| Stream::encode(edit, &mut pages));
                 with(Stream::decode(&pages).unwrap())
             }
-            Self::Remove(ids) => with(StreamEdit::Remove { ids: StreamIds::given(ids) }),
+            Self::Remove(ids) => with(StreamEdit::Remove { ids: StreamIds::Given(ids) }),
             Self::Trim(last) => with(StreamEdit::Trim { last: *last }),
             Self::TrimToLength(_) => with(StreamEdit::Trim { last: model.last_to_trim(self) }),
             Self::SetCounters(added) => {
@@ -166,12 +166,12 @@ impl Change {
                 with(StreamEdit::Deliver {
                     group: &group_name(*group),
                     consumer: &consumer_name(*consumer),
-                    deliveries: StreamDeliveries::given(&all),
+                    deliveries: StreamDeliveries::Given(&all),
                 })
             }
             Self::Acknowledge(group, ids) => with(StreamEdit::Acknowledge {
                 group: &group_name(*group),
-                ids: StreamIds::given(ids),
+                ids: StreamIds::Given(ids),
             }),
             _ => unreachable!("{self:?} is of no group"),
         }

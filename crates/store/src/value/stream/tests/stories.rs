@@ -18,7 +18,7 @@ fn stream_of(entries: u64) -> Stream {
 fn an_entry_with_a_lower_id_than_the_last_is_refused_even_if_that_is_gone() {
     let mut stream = stream_of(3);
     let ids = [StreamId::new(3, 0)];
-    assert_eq!(stream.apply(StreamEdit::Remove { ids: StreamIds::given(&ids) }), 1);
+    assert_eq!(stream.apply(StreamEdit::Remove { ids: StreamIds::Given(&ids) }), 1);
     assert!(!add(&mut stream, StreamId::new(3, 0), &[b"n", b"1"]));
     assert!(add(&mut stream, StreamId::new(3, 1), &[b"n", b"1"]));
     assert_eq!(stream.view().max_deleted_id(), StreamId::new(3, 0));
