@@ -64,8 +64,8 @@ pub(crate) async fn serve_link(
     let deferred = Rc::new(DeferredReplies::new(caller, node));
     let link_clock = ReceiverClock::new(accepted_ms, node.settings.initial.peer_timeout_ms);
     // A task of its own, so that the loop of the link has nothing more to poll.
-    let closing =
-        tokio::task::spawn_local(announce_closing(is_closing.clone(), Rc::clone(&deferred)));
+    let closing = announce_closing(Arc::clone(node), is_closing, Rc::clone(&deferred));
+    let closing = tokio::task::spawn_local(closing);
     let ended = answer_link(node, socket, link_clock, &deferred).instrument(span.clone()).await;
     closing.abort();
     // The tasks of this link run on this thread, so none of them begins a waiting command after this call.
@@ -75,11 +75,19 @@ pub(crate) async fn serve_link(
     }
 }
 
-async fn announce_closing(mut is_closing: watch::Receiver<bool>, deferred: Rc<DeferredReplies>) {
-    if is_closing.wait_for(|is_closing| *is_closing).await.is_ok() {
-        deferred.ready.borrow_mut().add(0, |out| write_request(out, [b"GOAWAY".as_slice()]));
-        deferred.wake.raise();
-    }
+/// Sends GOAWAY when `is_closing` is set. The process does not end while this function holds that receiver.
+async fn announce_closing(
+    node: Arc<Node>,
+    mut is_closing: watch::Receiver<bool>,
+    deferred: Rc<DeferredReplies>,
+) {
+    // This cannot fail, because `node` holds the sender.
+    let _ = is_closing.wait_for(|is_closing| *is_closing).await;
+    deferred.ready.borrow_mut().add(0, |out| write_request(out, [b"GOAWAY".as_slice()]));
+    deferred.wake.raise();
+    // A caller that has failed would not close its link.
+    let is_awaited = || deferred.caller().is_some_and(|it| node.topology.view().is_in_service(it));
+    node.slots.wait_while(is_awaited).await;
 }
 
 async fn answer_link(

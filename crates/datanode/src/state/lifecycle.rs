@@ -56,7 +56,8 @@ pub(crate) struct Lifecycle {
     /// The latest topology version for which this node has switched all Sentinel clients that have to leave it.
     pub(crate) sentinel_switched_version: AtomicU64,
     /// Set once, when the log is closed and the process is about to end. The peer port then accepts no connection. A link that another
-    /// node has opened holds a receiver from before its handshake until its end, so no request can arrive once all receivers are gone.
+    /// node has opened holds a receiver from before its handshake until its end or that node's failure.
+    /// So no request is under way once all receivers are gone.
     pub(crate) is_closing_links: watch::Sender<bool>,
     /// Set once, when the node stops. All tasks then end.
     pub(crate) stop: watch::Sender<bool>,
