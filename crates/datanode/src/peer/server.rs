@@ -75,7 +75,8 @@ pub(crate) async fn serve_link(
     }
 }
 
-/// Sends GOAWAY when `is_closing` is set. The process does not end while this function holds that receiver.
+/// Sends GOAWAY when `is_closing` is set, and then keeps that receiver until the link ends or the caller fails.
+/// A stopping node waits, within a time limit, until all such receivers are dropped.
 async fn announce_closing(
     node: Arc<Node>,
     mut is_closing: watch::Receiver<bool>,

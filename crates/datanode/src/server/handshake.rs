@@ -115,7 +115,7 @@ async fn serve(
 }
 
 /// Gives a connection of another node to a worker or to a thread for migrations. Leases and tests of the network stay on this thread.
-/// Only a link has `is_closing`.
+/// `is_closing` is `Some` only for [`LinkPurpose::Link`], because a stopping node waits for no other connection.
 async fn pass_on(
     node: &Arc<Node>,
     socket: Socket,
