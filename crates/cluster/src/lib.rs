@@ -144,4 +144,5 @@ pub mod settings;
 pub mod sharding;
 pub mod slot;
 pub mod timeline;
+pub mod transaction;
 pub mod view;

@@ -10,7 +10,7 @@
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
 //! model, of replicas and failover. [`gate`] is a third one, of the reply gate alone, and [`read_leases`] checks the near cache.
-//! [`mode_switch`] checks the switch of a database's mode.
+//! [`mode_switch`] checks the switch of a database's mode, and [`transaction`] the commit across slots.
 
 mod action;
 mod control_link;
@@ -25,4 +25,5 @@ mod read_leases;
 mod replication;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod world;

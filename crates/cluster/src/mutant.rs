@@ -94,6 +94,14 @@ pub enum Mutant {
     M91,
     /// A forwarded write whose answer was lost is not retried.
     M92,
+    /// A command does not wait for the keys that an intent has locked.
+    M100,
+    /// DECIDE runs although ASK has found no decision, or the anchor has had another owner. In a scenario only.
+    M101,
+    /// A coordinator takes a lost answer to DECIDE for an abort.
+    M102,
+    /// A read on several nodes does not check the write stamps.
+    M103,
 }
 
 impl Mutant {

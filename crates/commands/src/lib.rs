@@ -28,7 +28,7 @@ pub use api::acl::{
 pub use api::blocking::WakeCondition;
 pub use api::context::{CommandLimits, PromotionBudget, load_too_large};
 pub use api::context::{
-    Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
+    Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor, Trial,
 };
 pub use api::database::{
     DatabaseAccess, DatabaseModes, check_nested_flushall, cross_database_error,
@@ -73,8 +73,8 @@ pub use families::scripting::{
 };
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{
-    CHECK_MEMORY, EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, needs_memory,
-    scripts_named_by, visit_requests,
+    CHECK_MEMORY, COMMIT_STEP, EXEC_PARTS, READ_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS,
+    exec_abort, needs_memory, scripts_named_by, visit_keys, visit_requests,
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{

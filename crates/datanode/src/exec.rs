@@ -12,6 +12,8 @@
 //! values, anything else checks the entries of its slots out, which makes the slots *busy*.
 //! A command that needs a spilled value ends with `NeedsOffload` too, but only the read from disk leaves the worker: see [`load`].
 //!
+//! A request with keys in several slots reaches this layer in [steps](step), which take the same path.
+//!
 //! A read of all slots, such as DBSIZE, takes that path only for the slots whose [key counts](key_counts) do not answer it.
 //!
 //! Invariants
@@ -30,16 +32,19 @@ pub(crate) mod call;
 pub(crate) mod gather;
 mod invoke;
 mod key_counts;
+mod key_locks;
 pub(crate) mod latency;
 mod load;
 mod locked_slots;
 pub(crate) mod mode_switch;
 pub(crate) mod offload;
 mod oom_advice;
+mod participant;
 pub(crate) mod read_leases;
 mod recall;
 pub(crate) mod run;
 pub(crate) mod scan;
+pub(crate) mod step;
 mod supervisor;
 mod unblock;
 pub(crate) mod wait;

@@ -14,7 +14,7 @@
 //!
 //! Each module imports only from the modules below it in this list:
 //!
-//! - `server` receives the frames of a link, and `pubsub_sender` sends pub/sub messages.
+//! - `server` receives the frames of a link. `pubsub_sender` sends pub/sub messages, and `steps` the steps of commits.
 //! - `forwarded` runs the commands that another node has forwarded.
 //! - `requests` has all other requests as serde types, and the code that sends them to members or to owners.
 //! - `link` has the frames, the handshake and the sending side of a link.
@@ -33,6 +33,7 @@ mod link;
 pub(crate) mod pubsub_sender;
 pub(crate) mod requests;
 pub(crate) mod server;
+pub(crate) mod steps;
 
 #[cfg(test)]
 pub(crate) use self::forwarded::{DeferReason, DeferredSlots};

@@ -8,6 +8,7 @@
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
 //! | [`near_cache`] | one worker | acquires, renews and recalls read leases |
+//! | [`resolver`] | one worker | finishes the transactions whose coordinators have failed |
 //! | [`persistence`] | two of its own | loads the data directory; writes the log and the snapshots |
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
 //! | [`handover`] | control | hands the slots to their replicas before a planned restart |
@@ -30,4 +31,5 @@ pub(crate) mod node_lease;
 pub(crate) mod persistence;
 pub(crate) mod reclaimer;
 pub(crate) mod replication;
+pub(crate) mod resolver;
 pub(crate) mod watchdog;

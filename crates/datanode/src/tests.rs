@@ -353,6 +353,7 @@ fn forward_with_window(
         requests: &requests.concat(),
         ids: &[],
         tracker_id: 0,
+        step: &[],
         duplicates: &[],
     };
     frame.encode(&mut bytes);

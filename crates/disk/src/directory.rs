@@ -13,7 +13,10 @@ use crate::error::DiskError;
 use crate::snapshot::SNAPSHOT_FILES;
 
 /// The version of all files of a directory, including the encoding of effects.
-pub(crate) const FORMAT: u32 = 4;
+pub(crate) const FORMAT: u32 = 5;
+
+/// The earliest format that this release opens. Format 5 has only added effects, and a node saves its identity before it logs any.
+const FORMAT_MIN: u32 = 4;
 const IDENTITY: &str = "identity";
 const FIRST_LINE: &str = "annulet data directory, format ";
 const IDENTITY_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -42,6 +45,9 @@ pub struct ClusterIdentity {
 
 #[derive(Serialize, Deserialize)]
 struct IdentityFile {
+    /// The number in the first line.
+    #[serde(skip)]
+    format: u32,
     checksum_seed: u32,
     identity: Identity,
 }
@@ -66,6 +72,8 @@ pub struct DataDirectory {
     pub(crate) checksum_seed: u32,
     /// The identity that it had when it was opened; `None` if it was new.
     initial: Option<Identity>,
+    /// The format that the directory had when it was opened.
+    initial_format: u32,
     /// Whether a [`LogWriter`](crate::LogWriter) was opened.
     pub(crate) has_log_writer: AtomicBool,
     _lock: DirectoryLock,
@@ -86,12 +94,14 @@ impl DataDirectory {
             path: path.to_owned(),
             checksum_seed,
             initial: None,
+            initial_format: FORMAT,
             has_log_writer: AtomicBool::new(false),
             _lock,
         };
         let identity_path = path.join(IDENTITY);
         if directory.names()?.iter().any(|name| name == IDENTITY) {
-            let IdentityFile { checksum_seed, identity } = read_identity(&identity_path)?;
+            let IdentityFile { format, checksum_seed, identity } = read_identity(&identity_path)?;
+            directory.initial_format = format;
             (directory.checksum_seed, directory.initial) = (checksum_seed, Some(identity));
         } else if !directory.logs()?.is_empty() || !directory.snapshots()?.is_empty() {
             return Err(DiskError::damaged(&identity_path, "the file is missing"));
@@ -114,7 +124,9 @@ impl DataDirectory {
     /// # Errors
     /// As [`Self::save_identity`].
     pub fn restore_identity(&self) -> Result<(), DiskError> {
-        self.initial.as_ref().map_or(Ok(()), |identity| self.save_identity(identity))
+        self.initial
+            .as_ref()
+            .map_or(Ok(()), |identity| self.write_identity(identity, self.initial_format))
     }
 
     /// Replaces the identity file, atomically and durably. One with a cluster needs a [log](crate::LogWriter::open).
@@ -122,11 +134,15 @@ impl DataDirectory {
     /// # Errors
     /// When it cannot be written; then it is the old one or the new one.
     pub fn save_identity(&self, identity: &Identity) -> Result<(), DiskError> {
+        self.write_identity(identity, FORMAT)
+    }
+
+    fn write_identity(&self, identity: &Identity, format: u32) -> Result<(), DiskError> {
         let content =
-            IdentityFile { checksum_seed: self.checksum_seed, identity: identity.clone() };
+            IdentityFile { format, checksum_seed: self.checksum_seed, identity: identity.clone() };
         let json = serde_json::to_string(&content).expect("an identity has string keys only");
         let text =
-            format!("{FIRST_LINE}{FORMAT}\n{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
+            format!("{FIRST_LINE}{format}\n{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
         let path = self.path.join(IDENTITY);
         let temporary = path.with_extension(TEMPORARY);
         let write = || {
@@ -238,17 +254,19 @@ fn read_identity(path: &Path) -> Result<IdentityFile, DiskError> {
     let bytes = read().map_err(DiskError::io(path, "read"))?;
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
-    match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
-        Some(FORMAT) => {}
-        Some(found @ ..FORMAT) => {
+    let format = match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
+        Some(format @ FORMAT_MIN..=FORMAT) => format,
+        Some(found @ ..FORMAT_MIN) => {
             return Err(DiskError::OutdatedFormat { path: path.to_owned(), found });
         }
         Some(found) => return Err(DiskError::UnknownFormat { path: path.to_owned(), found }),
         None => return Err(DiskError::damaged(path, "it is no identity file of a DataNode")),
-    }
+    };
     let json = lines.next().unwrap_or_default();
     if lines.next() != Some(&format!("{:08x}", crc32fast::hash(json.as_bytes()))) {
         return Err(DiskError::damaged(path, "checksum mismatch"));
     }
-    serde_json::from_str(json).map_err(|error| DiskError::damaged(path, error.to_string()))
+    let content =
+        serde_json::from_str(json).map_err(|error| DiskError::damaged(path, error.to_string()))?;
+    Ok(IdentityFile { format, ..content })
 }

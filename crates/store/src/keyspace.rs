@@ -23,6 +23,7 @@ use crate::log::ChangeSink;
 use crate::log::backlog::{LogLimits, SlotLogBudget};
 use crate::primitives::key_hash::KeyHasher;
 use crate::primitives::{DbKind, UnixMillis};
+use crate::slot::WriteStamps;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::guard::SlotData;
 use crate::slot::shared::SharedState;
@@ -122,6 +123,16 @@ impl<S> Keyspace<S> {
     /// Returns the sampler, which reports the uses of a few keys.
     pub fn sampler(&self) -> &KeySampler {
         &self.shared.sampler
+    }
+
+    /// Returns the write stamps of all slots.
+    pub fn stamps(&self) -> &WriteStamps {
+        &self.shared.stamps
+    }
+
+    /// Returns the slots that have an intent, a decision, or a request that waits for a key lock. Takes no lock.
+    pub fn slots_with_ledger(&self) -> impl Iterator<Item = Slot> {
+        self.shared.ledgers.slots()
     }
 
     /// Returns how many keys have expired in all slots. Takes no lock.

@@ -34,12 +34,13 @@ pub use keyspace::{
 pub use log::{
     ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,
 };
+pub use log::{CommitAttempt, KeyLock, KeyLocks, LedgerRecord, TransactionId};
 pub use primitives::cpu_cache::prefetch_value;
 pub use primitives::{ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
     AccessSweep, ChangeKind, CollectionEditor, EffectInputs, Entries, ExpiryProgress,
     ExportProgress, KeyChange, OwnedEntries, ScanRun, ScanStep, ServedCounts, SlotGuard,
-    SlotOwnership, SpilledEntries, WatchToken, WrongType,
+    SlotOwnership, SpilledEntries, WatchToken, WriteStamps, WrongType,
 };
 pub use slot::{DatabaseFlushed, KeySize, split_effects, translate_effects};
 pub use slot::{DefragCursor, DefragStep, DumpAborted, DumpDecoder, DumpedEntry};

@@ -13,8 +13,11 @@ pub(crate) mod backlog;
 mod change_record;
 mod digest;
 mod effect;
+mod ledger_record;
 
 pub use backlog::{LogLimits, LogOverflow};
 pub use change_record::{ChangeRecord, ChangeSink};
 pub use digest::Digest;
 pub use effect::{CorruptEffects, Effect, EffectDecoder};
+
+pub use ledger_record::{CommitAttempt, KeyLock, KeyLocks, LedgerRecord, TransactionId};

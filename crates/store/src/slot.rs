@@ -4,6 +4,7 @@
 //! 1. It removes the key if that has expired ([`expiry`]).
 //! 2. It takes a sequence number and tells the slot's observers: WATCH and keyspace notifications ([`watch`]), a running
 //!    [`export`] or [`dump`], [replication](replicate) and the [`undo`] log. Without observers this is one test.
+//!    It also [stamps](stamps) its key.
 //! 3. It changes the table and the counters ([`metadata`]).
 //!
 //! When the guard is dropped, it seals the change record, adds the change of memory to the node's total ([`shared`]), publishes the
@@ -32,6 +33,7 @@ mod flush;
 pub(crate) mod guard;
 mod import;
 pub(crate) mod key_counters;
+mod ledger;
 pub(crate) mod metadata;
 mod partial_export;
 mod replicate;
@@ -40,6 +42,7 @@ mod scan;
 pub(crate) mod shared;
 mod snapshot;
 mod spill;
+mod stamps;
 mod undo;
 mod watch;
 
@@ -57,4 +60,5 @@ pub use key_counters::{ServedCounts, SlotOwnership};
 pub use sampling::{KeyEvent, KeySampler, KeyState, KeyUse, SAMPLED_KEY_BYTES_MAX};
 pub use scan::{ScanRun, ScanStep};
 pub use spill::{EffectInputs, SpilledEntries};
+pub use stamps::WriteStamps;
 pub use watch::{ChangeKind, KeyChange, WatchToken};

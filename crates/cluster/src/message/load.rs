@@ -73,8 +73,9 @@ pub struct Load {
     /// For each database, the latest command of the node's clients that was refused because the database is sharded, if that is recent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sharding_refusals: Vec<ShardingRefusal>,
-    /// Number of transactions of the node's clients that had keys in several slots, since the node started.
-    pub split_transactions: u64,
+    /// A slot that has the decisions of transactions and does not answer, so that keys of the node stay locked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent_anchor: Option<u16>,
     /// The commands that the node has refused with `-OOM`, if the latest one is recent. Errors that it has only forwarded do not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oom_errors: Option<RecentErrors>,

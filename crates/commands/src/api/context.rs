@@ -3,6 +3,7 @@
 mod cost;
 mod events;
 mod foreign;
+mod intents;
 mod limits;
 mod nested;
 mod sampling;
@@ -30,7 +31,7 @@ pub(crate) use foreign::ForeignValue;
 pub use limits::CommandLimits;
 use limits::DEFAULT_LIMITS;
 use nested::NestedState;
-pub use nested::{NestedProgress, PubSubMessage, Supervisor};
+pub use nested::{NestedProgress, PubSubMessage, Supervisor, Trial};
 pub use slot::SlotContext;
 use spill::LoadState;
 pub(crate) use spill::unreadable;

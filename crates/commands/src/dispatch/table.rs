@@ -14,7 +14,9 @@ use super::cross_slot::{READ_ACROSS, STORE_ACROSS};
 use super::partial_values::{VALUE_MEMBERS, VALUE_RESULT};
 use crate::api::spec::Spec;
 use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
-use crate::families::transactions::{CHECK_MEMORY, EXEC_PARTS, UNWATCH_KEYS, WATCH_KEYS};
+use crate::families::transactions::{
+    CHECK_MEMORY, COMMIT_STEP, EXEC_PARTS, READ_PARTS, UNWATCH_KEYS, WATCH_KEYS,
+};
 use crate::families::{
     bitmap, cluster, connection, geo, hash, hyperloglog, key, list, pubsub, scripting, server, set,
     sorted_set, stream, string, transactions,
@@ -63,7 +65,7 @@ pub fn number(spec: &Spec) -> usize {
 /// Returns the row of a command that only nodes send.
 pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
     let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM, &READ_ACROSS, &STORE_ACROSS];
-    [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
+    [&EXEC_PARTS, &COMMIT_STEP, &READ_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
         .into_iter()
         .chain(transfers)
         .chain([&VALUE_MEMBERS, &VALUE_RESULT])

@@ -44,9 +44,6 @@ pub(crate) struct RequestId {
     pub(crate) client: u64,
     /// The number of the request on the client's connection.
     pub(crate) index: u64,
-    /// 0 for a whole request. The parts of a command with keys in several slots have a number from [`DedupTable::new_part`]. Only
-    /// the owner stores their replies, because each slot has its own change records and replicas.
-    pub(crate) part: u64,
 }
 
 /// The time at which the client's node forwarded a request.
@@ -108,8 +105,6 @@ pub(crate) struct DedupTable {
     complete_since: OnceLock<Box<[AtomicU64]>>,
     /// The fences by [origin](RequestId::origin). Every forwarded write reads them, and only retries change them.
     fences: ArcSwap<BTreeMap<u64, RetryFence>>,
-    /// The latest number that a part of a command has got on this node.
-    last_part: AtomicU64,
 }
 
 /// Keeps the old requests of one forwarding node from running.
@@ -153,7 +148,6 @@ struct ConnectionRecords {
 #[derive(Debug)]
 struct RecordedReply {
     index: u64,
-    part: u64,
     slot: Slot,
     /// The bytes of the reply. They are empty if the reply was too long to record.
     reply: SmallVec<u8, 16>,
@@ -163,8 +157,8 @@ impl DedupRequest {
     /// Encodes the request's id and reply for the replicas, so that they can answer a retry, and passes the encoded parts to `seal`.
     /// If `reply` is `None` or too long, the reply is left out, and a retry is told that the outcome is unknown.
     pub(crate) fn encode_record(&self, reply: Option<&[u8]>, seal: impl FnOnce(&[&[u8]])) {
-        let RequestId { origin, client, index, part } = self.id;
-        debug_assert_eq!(part, 0, "a replica would take a part for the whole request");
+        let RequestId { origin, client, index } = self.id;
+
         let header: [u64; HEADER_WORDS] =
             [origin, client, index, self.answered_below, self.sent.boot_ms];
         seal(&[header.map(u64::to_le_bytes).as_flattened(), storable(reply)]);
@@ -197,11 +191,6 @@ impl DedupTable {
     /// Gives the retries of all requests from before topology `version` an unknown outcome.
     pub(crate) fn forget_requests_before(&self, version: u64) {
         self.records.lock().forgotten_at = version;
-    }
-
-    /// Returns a number for the parts of a command that no earlier part on this node has had.
-    pub(crate) fn new_part(&self) -> u64 {
-        self.last_part.fetch_add(1, Relaxed) + 1
     }
 
     /// Keeps the `lost` attempts of a retry from running. The caller must hold the locks of the retry's slots, and look the retry up
@@ -247,7 +236,7 @@ impl DedupTable {
         let [origin, client, index, answered_below, sent_ms] =
             std::array::from_fn(|at| u64::from_le_bytes(words[at]));
         let request = DedupRequest {
-            id: RequestId { origin, client, index, part: 0 },
+            id: RequestId { origin, client, index },
             answered_below,
             sent: SendTime { boot_ms: sent_ms, ..SendTime::default() },
             ..DedupRequest::default()
@@ -267,10 +256,10 @@ impl DedupTable {
         now_ms: u64,
         bytes_max: u64,
     ) {
-        let RequestId { origin, client, index, part } = request.id;
+        let RequestId { origin, client, index } = request.id;
         let answered_below = request.answered_below;
         let sent_ms = request.sent.boot_ms;
-        let recorded = RecordedReply { index, part, slot, reply: SmallVec::from(storable(reply)) };
+        let recorded = RecordedReply { index, slot, reply: SmallVec::from(storable(reply)) };
         let mut records = self.records.lock();
         let DedupRecords { origins, bytes, .. } = &mut *records;
         let connection = origins.entry(origin).or_default().connections.entry(client).or_default();
@@ -316,15 +305,14 @@ impl DedupTable {
         }
         let Some(origin) = records.origins.get(&id.origin) else { return PriorOutcome::NotRun };
         let replies = origin.connections.get(&id.client).map_or(&[][..], |it| &it.replies);
-        let is_later =
-            |it: &RecordedReply| it.part == 0 && [it.slot] == slots && it.index > id.index;
+        let is_later = |it: &RecordedReply| [it.slot] == slots && it.index > id.index;
         // The latest record counts: an earlier one may be from an attempt that a failover has undone.
-        match replies.iter().rfind(|it| (it.index, it.part) == (id.index, id.part)) {
+        match replies.iter().rfind(|it| it.index == id.index) {
             Some(found) if !found.reply.is_empty() => PriorOutcome::Replied(found.reply.to_vec()),
             Some(_) => PriorOutcome::Unknown,
             None if first_attempt.boot_ms <= origin.dropped_until_ms => PriorOutcome::Unknown,
             // A later request on the same slot has run, so this one has run too, but it has left no record.
-            None if id.part == 0 && replies.iter().any(is_later) => PriorOutcome::Unknown,
+            None if replies.iter().any(is_later) => PriorOutcome::Unknown,
             None => PriorOutcome::NotRun,
         }
     }
@@ -372,7 +360,7 @@ mod tests {
     const SENT: SendTime = SendTime { topology: 5, boot_ms: 1000 };
 
     fn id(client: u64, index: u64) -> RequestId {
-        RequestId { origin: 7, client, index, part: 0 }
+        RequestId { origin: 7, client, index }
     }
 
     fn table() -> DedupTable {
@@ -433,19 +421,6 @@ mod tests {
         for client in [1, 2] {
             assert_eq!(table.look_up(&[SLOT], id(client, 0), SENT), PriorOutcome::Unknown);
         }
-    }
-
-    #[test]
-    fn each_part_of_a_command_has_its_own_reply() {
-        let table = table();
-        let [ran, other] = [(); 2].map(|()| RequestId { part: table.new_part(), ..id(1, 4) });
-        let request = DedupRequest { id: ran, sent: SENT, ..DedupRequest::default() };
-        table.store(SLOT, &request, Some(b":1\r\n"), 0, u64::MAX);
-        assert_eq!(table.look_up(&[SLOT], ran, SENT), PriorOutcome::Replied(b":1\r\n".to_vec()));
-        assert_eq!(table.look_up(&[SLOT], other, SENT), PriorOutcome::NotRun);
-        assert_eq!(table.look_up(&[SLOT], id(1, 4), SENT), PriorOutcome::NotRun);
-        table.note_new_copy(SLOT, SENT.topology + 1);
-        assert_eq!(table.look_up(&[SLOT], ran, SENT), PriorOutcome::Unknown);
     }
 
     #[test]

@@ -4,16 +4,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::slot::Access;
 use annulet_cluster::slot::SlotState;
-use annulet_commands::{
-    DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, WATCH_KEYS, exec_abort,
-};
+use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, exec_abort};
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
+use super::call::{changes_only_watchers, needs_commit};
+use super::key_locks::{self, LockRefusal};
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
 use super::recall;
+use super::step::{Step, StepRefusal};
 use crate::durability::positions::DiskFault;
 use crate::exec::invoke::{Invocation, wait_for_reply_room};
 use crate::memory::spill::{self, SpillRoom};
@@ -40,6 +41,8 @@ pub(super) enum Refusal {
     Disk(DiskFault),
     /// The client gets `-TRYAGAIN`: the command was sent for the mode that its database had before a switch.
     ModeSwitched,
+    /// The command is a step of a transaction, and ends its attempt.
+    Step(StepRefusal),
 }
 
 fn stalled(stall: Stall) -> Refusal {
@@ -72,6 +75,7 @@ impl Refusal {
             Self::NoReplicas => no_replicas(),
             Self::Disk(fault) => disk_error(call, fault),
             Self::ModeSwitched => switched_error(call),
+            Self::Step(refusal) => refusal.into(),
         });
         report.is_rejected = true;
         Ok(())
@@ -133,6 +137,9 @@ pub(super) fn admit<'n, T>(
         many = lock_all(node, call, slots).map_err(|it| counted(node, it))?;
         &mut many[..]
     };
+    if call.step.is_some() || guards.iter().any(SlotLock::has_ledger) {
+        check_key_locks(invocation, call, guards)?;
+    }
     if node.slots.read_leases.is_used() && recall::recall_for(node, call, slots) {
         return Err(counted(node, stalled(Stall::LeaseRecall)));
     }
@@ -144,6 +151,24 @@ pub(super) fn admit<'n, T>(
     let result = work(&mut locked);
     locked.defer_work(call);
     Ok(result)
+}
+
+/// Checks the key locks of a command's slots, and keeps the locks that PREPARE is going to take.
+#[inline(never)]
+fn check_key_locks(
+    invocation: &mut Invocation<'_>,
+    call: &Call<'_>,
+    guards: &mut [SlotLock<'_>],
+) -> Result<(), Refusal> {
+    let locks =
+        key_locks::check(invocation.node, call, guards).map_err(|refusal| match refusal {
+            LockRefusal::NotRun(reason) => counted(invocation.node, Refusal::NotRun(reason)),
+            LockRefusal::Step(refusal) => Refusal::Step(refusal),
+        })?;
+    if let Some(Step::Prepare { .. }) = call.step {
+        invocation.deferred.get_or_insert_default().locks = locks;
+    }
+    Ok(())
 }
 
 /// Returns whether a command may copy large values into its reply, and the node has no room for that. Commands that return many
@@ -184,8 +209,8 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         // The mode is read under the slot's lock, which the count for a switch takes too. So that count misses no write (R30).
         Access::Run
             if let access @ (DatabaseAccess::Closed | DatabaseAccess::Switched) = node.memory.commands.databases.access(call.db)
-                // Watchers have to be removed in any mode.
-                && !std::ptr::eq(call.spec, &UNWATCH_KEYS) =>
+                // Watchers and intents have to be removed in any mode.
+&& !std::ptr::eq(call.spec, &UNWATCH_KEYS) && !call.is_finishing() =>
         {
             Err(if access == DatabaseAccess::Closed {
                 stalled(Stall::ModeSwitch)
@@ -196,10 +221,15 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         Access::Run if guard.is_checked_out() => {
             // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
             node.slots.busy.await_slot(slot);
-            let is_final = node.slots.busy.replies_busy(slot) && !call.is_blocked;
+            let is_final =
+                node.slots.busy.replies_busy(slot) && !call.is_blocked && !call.is_finishing();
             Err(if is_final { Refusal::BusyScript } else { stalled(Stall::Busy) })
         }
-        Access::Run if node.slots.paused.delays(slot, is_write) && !call.is_blocked => {
+        Access::Run
+            if node.slots.paused.delays(slot, is_write)
+                && !call.is_blocked
+                && !call.is_finishing() =>
+        {
             Err(stalled(Stall::Paused))
         }
         Access::Run
@@ -212,10 +242,7 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             if call.is_blocked {
                 // A client that is blocked already goes on waiting.
                 Err(stalled(Stall::TooFewReplicas))
-            } else if call.spec.runs_other_commands()
-                || std::ptr::eq(call.spec, &WATCH_KEYS)
-                || std::ptr::eq(call.spec, &UNWATCH_KEYS)
-            {
+            } else if call.spec.runs_other_commands() || changes_only_watchers(call.spec) {
                 // Watching changes no key. A script or a transaction may only read, and its supervisor refuses the writes.
                 Ok(())
             } else {
@@ -233,6 +260,9 @@ fn check_log_and_replicas(
     call: &Call<'_>,
     guard: &SlotLock<'_>,
 ) -> Result<(), Refusal> {
+    if call.is_finishing() {
+        return Ok(());
+    }
     let is_write = call.spec.is_write();
     if let Some(log) = node.durability.log().filter(|_| is_write) {
         match log.fault() {
@@ -275,13 +305,18 @@ fn lock_all<'n>(
             Err(refusal) => return Err(refusal),
         }
     }
-    // Each slot has its own change record, so a failover could keep the deletion of a MOVE and lose its copy. The client's node sends
-    // such a MOVE only if its topology is outdated. When that node has learned of the replicas, it moves the key in separate steps.
-    if call.spec.flags.contains(Flags::MOVES_TO_DATABASE)
-        && slots.len() > 1
-        && guards.iter().any(SlotLock::has_change_records)
-    {
-        return Err(Refusal::NotRun(NotRun::NotOwner));
+    // Each slot has its own change record, so a failover could keep one part of a write and lose another. The client's node then commits
+    // the write in steps. It sends a MOVE only if its topology is outdated, and moves the key in separate steps when it has learned more.
+    if slots.len() > 1 && guards.iter().any(SlotLock::has_change_records) {
+        match call.step {
+            Some(Step::Decide { .. }) => return Err(Refusal::Step(StepRefusal::NeedsIntents)),
+            None if needs_commit(call.spec)
+                || call.spec.flags.contains(Flags::MOVES_TO_DATABASE) =>
+            {
+                return Err(Refusal::NotRun(NotRun::NotOwner));
+            }
+            _ => {}
+        }
     }
     first_stall.map_or(Ok(guards), Err)
 }
@@ -295,7 +330,7 @@ fn make_room(
 ) -> Result<bool, Refusal> {
     let node = invocation.node;
     let may_only_decompress = call.spec.flags.contains(Flags::MAY_DECOMPRESS);
-    if may_only_decompress && node.memory.compression.state.values() == 0 {
+    if call.is_finishing() || may_only_decompress && node.memory.compression.state.values() == 0 {
         return Ok(false);
     }
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
@@ -332,6 +367,9 @@ fn make_room(
 /// Returns whether a command may publish messages, keyspace events or invalidations.
 #[cold]
 fn may_publish(node: &Node, call: &Call<'_>) -> bool {
+    if call.is_finishing() {
+        return false;
+    }
     let events = &node.pubsub.key_events;
     call.spec.runs_other_commands()
         || node.pubsub.publishes_changes() && call.spec.is_write()

@@ -252,6 +252,7 @@ async fn end_wait(
     let args = request.args.clone();
     let dedup = request.dedup.map(Box::new);
     let call = OwnedCall {
+        step: None,
         head,
         args,
         is_blocked: true,

@@ -1,12 +1,14 @@
 //! A command on keys with its arguments, and the reasons why it may not run now.
 
 use annulet_commands::{CrossDbTransfer, Spec};
+use annulet_commands::{Run, UNWATCH_KEYS, WATCH_KEYS};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Version};
 use annulet_ring::{ShardedDatabases, Slot};
 use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
+use super::step::Step;
 use crate::durability::dedup::DedupRequest;
 use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::network::Network;
@@ -28,6 +30,8 @@ pub(crate) struct Call<'a> {
     pub(crate) is_blocked: bool,
     /// Set if the request may be retried when its answer is lost, or is such a retry.
     pub(crate) dedup: Option<&'a DedupRequest>,
+    /// Set if the command is one step of a request with keys in several slots.
+    pub(crate) step: Option<&'a Step>,
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
     pub(crate) tracker_id: u64,
     /// The topology version by which another node has chosen this one as the owner, or [`NOT_FORWARDED`].
@@ -53,6 +57,8 @@ pub(crate) struct OwnedCall {
     pub(crate) is_blocked: bool,
     /// See [`Call::dedup`].
     pub(crate) dedup: Option<Box<DedupRequest>>,
+    /// See [`Call::step`].
+    pub(crate) step: Option<Box<Step>>,
     /// See [`Call::tracker_id`].
     pub(crate) tracker_id: u64,
     /// See [`Call::routed_by`].
@@ -73,6 +79,11 @@ pub(crate) enum NotRun {
 }
 
 impl<'a> Call<'a> {
+    /// Returns whether the call is a step that ends the locks of a transaction. Only the state of its slots may delay such a step (R35).
+    pub(super) fn is_finishing(&self) -> bool {
+        matches!(self.step, Some(Step::Finish { .. }))
+    }
+
     /// Returns the command's keys.
     pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
         let args = self.args;
@@ -91,6 +102,7 @@ impl RequestHead {
             now,
             is_blocked: false,
             dedup: None,
+            step: None,
             tracker_id: 0,
             routed_by: NOT_FORWARDED,
             priority: ReplyPriority::Urgent,
@@ -106,6 +118,7 @@ impl OwnedCall {
             args,
             is_blocked: false,
             dedup: None,
+            step: None,
             tracker_id: 0,
             routed_by: NOT_FORWARDED,
             priority: ReplyPriority::Urgent,
@@ -117,6 +130,7 @@ impl OwnedCall {
         Call {
             is_blocked: self.is_blocked,
             dedup: self.dedup.as_deref(),
+            step: self.step.as_deref(),
             tracker_id: self.tracker_id,
             routed_by: self.routed_by,
             priority: self.priority,
@@ -160,4 +174,14 @@ pub(crate) fn outcome_unknown(network: &Network, spec: &Spec, reason: &str) -> E
 /// Returns whether a reply says that a blocking command has found nothing.
 pub(super) fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+}
+
+/// Returns whether a command needs a [commit](annulet_cluster::transaction) to be atomic if its keys are in several slots.
+pub(crate) fn needs_commit(spec: &Spec) -> bool {
+    matches!(spec.run, Run::Split { .. }) && spec.is_write() && !changes_only_watchers(spec)
+}
+
+/// Returns whether a command counts as a write only because it adds or removes watchers.
+pub(super) fn changes_only_watchers(spec: &Spec) -> bool {
+    std::ptr::eq(spec, &WATCH_KEYS) || std::ptr::eq(spec, &UNWATCH_KEYS)
 }

@@ -3,11 +3,13 @@
 use annulet_cluster::gate::Ticket;
 use annulet_commands::{Context, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
+use annulet_store::KeyLocks;
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
 use super::accounting::is_out_of_memory;
 use super::call::{Call, NotRun};
 use super::oom_advice::OomAdvice;
+use super::participant;
 use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill;
@@ -54,6 +56,8 @@ pub(super) struct DeferredWork {
     pub(super) pending: Option<PendingMessagesGuard>,
     /// The spilled values that have to be read before the command can run.
     pub(super) missing_values: Vec<SpilledValue>,
+    /// The locks that PREPARE takes in each of its slots.
+    pub(super) locks: Vec<KeyLocks>,
 }
 
 impl<'n> Invocation<'n> {
@@ -259,9 +263,12 @@ impl<'n> Invocation<'n> {
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
     ) -> Outcome {
-        if call.spec.runs_other_commands() {
+        if call.spec.runs_other_commands() || call.step.is_some() {
             let start = reply.position();
-            let outcome = supervisor::run(self, call, context, reply);
+            let outcome = match call.step {
+                Some(step) => participant::run(self, (call, step), context, reply),
+                None => supervisor::run(self, call, context, reply, None),
+            };
             match self.is_out_of_memory {
                 true => self.report_oom(call, outcome, reply, start),
                 false => outcome,
@@ -309,7 +316,11 @@ impl<'n> Invocation<'n> {
     ) -> Outcome {
         let node = self.node;
         let only_reads = call.spec.only_reads_values();
-        if !only_reads && !call.is_blocked && spill::is_overdrawn(&node.memory) {
+        if !only_reads
+            && !call.is_blocked
+            && !call.is_finishing()
+            && spill::is_overdrawn(&node.memory)
+        {
             context.refuse_loads();
         }
         let outcome =

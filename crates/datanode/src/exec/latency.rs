@@ -125,6 +125,7 @@ pub(crate) fn note_stall(node: &Node, stall: Stall, owner: Option<NodeId>, since
         Stall::Spill | Stall::Memory | Stall::ReplyRoom => CauseKind::Memory,
         Stall::Subscribers => CauseKind::Subscribers,
         Stall::LeaseRecall => CauseKind::NearCache,
+        Stall::KeyLock => CauseKind::KeyLock,
         // Only the owner knows the name of the replica.
         Stall::ReplicaBacklog | Stall::ReplicaUnresponsive if owner.is_some() => CauseKind::Node,
         Stall::ReplicaBacklog | Stall::ReplicaUnresponsive => {

@@ -61,7 +61,7 @@ impl<'n> LockedSlots<'_, 'n> {
             && !dedup.precedes_write
             && reply.is_some_and(is_null);
         let has_published = self.invocation.deferred.as_ref().is_some_and(|it| it.has_published);
-        let is_replicated = guard.is_replicated() && others.is_empty() && dedup.id.part == 0;
+        let is_replicated = guard.is_replicated() && others.is_empty();
         let may_have_written =
             if is_replicated { guard.has_unsealed_changes() } else { call.spec.is_write() };
         if waits_on || !(dedup.precedes_write || has_published || may_have_written) {

@@ -137,6 +137,14 @@ pub(crate) async fn prepare_switch(
                 node.slots.busy.await_slot(slot);
                 return false;
             }
+            // A closed database gets no new intents. The place in the queue makes the end of the others wake this task.
+            let mut entries = guard.entries();
+            if !old.is_unsharded()
+                && entries.ledger_records().iter().any(|it| it.attempt.anchor != slot)
+            {
+                entries.join_queue(0, true, &[]);
+                return false;
+            }
             // A closed database gets no new read leases, because a grant needs admission.
             if !guard.companion().serves()
                 || node.slots.read_leases.recall_slots([slot].into_iter())

@@ -12,7 +12,8 @@ use crate::node::Node;
 #[inline(never)]
 pub(super) fn recall_for(node: &Node, call: &Call<'_>, slots: &[Slot]) -> bool {
     let leases = &node.slots.read_leases;
-    if !slots.iter().any(|slot| leases.covers(*slot)) {
+    // The keys of an intent have had no lease since it was stored.
+    if call.is_finishing() || !slots.iter().any(|slot| leases.covers(*slot)) {
         return false;
     }
     // No step stops at the first lease, so that all recalls are under way at the same time.

@@ -158,6 +158,7 @@ pub(super) fn replay(
         }
         // Admission refuses no blocked client for these reasons. If it did, the retry would have to wait as such a client does.
         Err(Refusal::OutOfMemory(_) | Refusal::BusyScript) => Err(NotRun::Stalled(Stall::Busy)),
+        Err(Refusal::Step(_)) => unreachable!("a step is never retried"),
         Err(Refusal::NoReplicas) => Err(NotRun::Stalled(Stall::TooFewReplicas)),
         Err(Refusal::Disk(_)) => Err(NotRun::Stalled(Stall::DiskFault)),
     }

@@ -4,6 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_commands::Trial;
 use annulet_commands::{
     CommandTable, Context, Denial, Flags, FunctionLibraries, LogLevel, Mode, NestedProgress,
     Outcome, PubSub, PubSubMessage, ScriptCache, Spec, Supervisor,
@@ -65,13 +66,14 @@ struct PendingEffects {
     monitored: MonitoredCalls,
 }
 
-/// Runs a script or a transaction. After an error it has had no effect.
+/// Runs a script, a transaction or a step of a commit. After an error it has had no effect. With a `trial` it is always rolled back.
 #[inline(never)]
 pub(super) fn run(
     invocation: &mut Invocation<'_>,
     call: &Call<'_>,
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
+    trial: Option<&mut Trial>,
 ) -> Outcome {
     let Invocation { node, offloaded, is_out_of_memory, .. } = *invocation;
     let supervisor = NodeSupervisor {
@@ -88,8 +90,13 @@ pub(super) fn run(
     };
     // Other writes keep the highest limit: they cannot be rolled back, and their replies hold only what they have removed or read.
     reply.limit(node.memory.budget.command_bytes_max() as usize);
-    let outcome = context.atomically(&CommandTable, &supervisor, |context| {
+    let start = reply.position();
+    let is_plain_trial = trial.is_some() && !call.spec.runs_other_commands();
+    let work = |context: &mut Context<'_>| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
+        if is_plain_trial {
+            context.add_events(call.spec, call.args);
+        }
         if let Some(fault) =
             node.durability.log().and_then(LogQueue::fault).filter(|_| context.has_written())
         {
@@ -98,8 +105,15 @@ pub(super) fn run(
         if reply.is_too_long() {
             return Err(annulet_resp::reply_too_large());
         }
-        Ok(())
-    });
+        call.step.map_or(Ok(()), |step| step.check_reply(reply.bytes_since(start)))
+    };
+    let outcome = match trial {
+        Some(trial) => context.on_trial(&CommandTable, &supervisor, work).map(|it| *trial = it),
+        None => context.atomically(&CommandTable, &supervisor, work),
+    };
+    if !call.spec.runs_other_commands() {
+        return outcome;
+    }
     let PendingEffects { messages, mut calls, monitored, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);
     match &outcome {

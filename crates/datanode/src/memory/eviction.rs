@@ -94,7 +94,7 @@ impl Memory {
             });
         // Keys in near caches are hot, so they are evicted last. Their leases may have ended by themselves just now.
         if round.are_all_pinned && !leases.recall_slots(Slot::all()) {
-            self.slots.leases_ended();
+            self.slots.wake_waiting();
         }
         round
     }

@@ -12,15 +12,19 @@ pub(super) mod deferred_replies;
 mod held_answers;
 mod parked_answers;
 mod parsed;
+mod pending;
 
-use std::ops::Range;
+pub(crate) use self::pending::DeferReason;
+#[cfg(test)]
+pub(crate) use self::pending::DeferredSlots;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_commands::{Flags, Group};
 use annulet_net::clock;
 use annulet_resp::Version;
-use annulet_ring::Slot;
+
 use annulet_store::{Db, UnixMillis};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
@@ -28,14 +32,17 @@ use smallvec::SmallVec;
 use self::deferred_replies::{DeferredReplies, fills_link, finish_later};
 use self::parked_answers::ParkedAnswers;
 use self::parsed::{FrameCommands, ParsedCommands, resolve};
+use self::pending::PendingRequests;
 use super::link::wire::dedup::decode_id;
 use super::link::wire::forward::{Decoded, ForwardRequest, ForwardResult, ResultWriter};
 use super::link::wire::parse_request;
 use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
+use crate::exec::call::Slots;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, slots_of};
-use crate::exec::latency::note_stall;
+
 use crate::exec::run;
+use crate::exec::step::Step;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::state::clients::reply_room::{ReplyPlace, ReplyPriority};
@@ -59,118 +66,11 @@ const FRAME_MICROS_MAX: u64 = 2000;
 /// be slow. That saves reading the clock after every command.
 const LONG_BYTES_MIN: usize = 64 * 1024;
 
-/// Why a command that another node has forwarded to this node does not run now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DeferReason {
-    /// The command waits on this node, because its slot is unavailable for the given reason, such as a migration. `None` means that
-    /// the forwarding node has a newer topology, in which this node may own the slot. The command then waits for that topology.
-    Unavailable(Option<Stall>),
-    /// The command is slow, so it waits on this node until it can run on a background thread.
-    NeedsOffload,
-    /// The command is returned to the forwarding node without running, because this node does not own its slot.
-    NotOwner,
-    /// The command is returned to the forwarding node without running. It cannot run at once, and too many commands are already
-    /// waiting on this node. Or it lacks room for its reply, and its priority may have risen by the next attempt.
-    Overloaded,
-    /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the window
-    /// or the limit on running time, or the command is behind the fence of a retry.
-    Full,
-}
-
-/// The slots on which a command could not run, within one batch of forwarded commands.
-///
-/// Later commands of the batch must not run on these slots, even if the slots become available. Otherwise they would overtake the
-/// earlier command.
-#[derive(Debug, Default)]
-pub(crate) struct DeferredSlots(SmallVec<(Slot, DeferReason), 4>);
-
-impl DeferredSlots {
-    /// Checks whether an earlier command of the same forwarded batch could not run on one of `slots`. If so, returns the reason, which
-    /// then applies to the next command too. Returns `None` if the next command may run.
-    ///
-    /// If one earlier command waits on this node and another was returned to the forwarding node, the next command is returned too.
-    /// Otherwise it could overtake the returned command.
-    pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
-        let stops = self.0.iter().filter(|(slot, _)| slots.contains(slot));
-        stops.map(|(_, reason)| *reason).max_by_key(|reason| {
-            !matches!(reason, DeferReason::Unavailable(_) | DeferReason::NeedsOffload)
-        })
-    }
-
-    /// Records that a forwarded command could not run on `slots`, so that later commands of the same batch cannot overtake it there.
-    pub(crate) fn add(&mut self, slots: &[Slot], reason: DeferReason) {
-        self.0.extend(slots.iter().map(|slot| (*slot, reason)));
-    }
-}
-
-/// The commands of a forwarded batch that could not run yet, for example because their slot is migrating.
-#[derive(Debug, Default)]
-pub(crate) struct PendingRequests {
-    /// The commands that could not run yet, in RESP, one after the other.
-    requests: Vec<u8>,
-    /// For each command that could not run yet: its position in the forwarded batch, and why its slot is unavailable, if that is the
-    /// cause. Sorted by position.
-    indices: Vec<(u32, Option<Stall>)>,
-    /// The first slow command that must run on a background thread: its byte range in `requests`, and its index in `indices`.
-    offloaded: Option<(Range<usize>, usize)>,
-    /// The slots on which a command could not run. Later commands of the same batch must not overtake it on these slots.
-    deferred: DeferredSlots,
-    /// The encoded ids by which retries are deduplicated, for all commands of the forwarded batch. Empty if no command is left to run.
-    ids: Vec<u8>,
-    /// The part of the window that is left for these commands, in bytes.
-    window_bytes: u32,
-}
-
 /// The replies to a batch of forwarded commands, which must not be sent yet. They are held back until replicas or the disk have
 /// acknowledged the writes, and until published messages have reached the other nodes.
 pub(crate) struct HeldAnswer {
     bytes: BytesMut,
     hold: Hold,
-}
-
-impl PendingRequests {
-    /// Adds a command that waits on this node. `index` is its position in the batch that the other node has sent.
-    fn push(&mut self, index: u32, request: &[u8], reason: DeferReason) {
-        let start = self.requests.len();
-        self.requests.extend_from_slice(request);
-        if reason == DeferReason::NeedsOffload {
-            self.offloaded.get_or_insert((start..self.requests.len(), self.indices.len()));
-        }
-        let stall = if let DeferReason::Unavailable(stall) = reason { stall } else { None };
-        self.indices.push((index, stall));
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.indices.is_empty()
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        self.requests.len()
-    }
-
-    /// Returns whether some command waits for a slot that is only temporarily unavailable, for example during a migration. The batch
-    /// of forwarded commands may then wait beyond its deadline.
-    pub(crate) fn may_extend_deadline(&self, node: &Node) -> bool {
-        let has_namenode = node.network.has_namenode();
-        self.indices
-            .iter()
-            .filter_map(|(_, stall)| *stall)
-            .any(|it| it.ends_by_itself(has_namenode))
-    }
-
-    /// Notes as a delay that the commands have waited for their slots since `since_ms`.
-    pub(crate) fn note_delay(&self, node: &Node, since_ms: u64) {
-        if let Some((_, stall)) = self.indices.first() {
-            // A command without a stall waits for the topology in which its slot has migrated here.
-            note_stall(node, stall.unwrap_or(Stall::Migration), None, since_ms);
-        }
-    }
-
-    /// Returns whether one of the commands that have not run yet is slow, so that [`FrameHeader::run_offloaded`] has to run it on a
-    /// background thread.
-    pub(crate) fn needs_offload(&self) -> bool {
-        self.offloaded.is_some() && self.window_bytes > 0
-    }
 }
 
 /// Runs the `FWD` frames at the start of `input`, and queues their answers. The first frame must be complete. Returns the number of
@@ -192,8 +92,11 @@ pub(crate) fn run_frames(
         && let Decoded::Frame { frame, length } = ForwardRequest::decode(&input[end..])
     {
         end += length;
-        let commands = parsed.read(node, frame.db, frame.requests, !frame.ids.is_empty());
-        frames.push((frame, commands, end));
+        // No command runs with a malformed step.
+        let step = (!frame.step.is_empty()).then(|| Step::decode(frame.step).map(Box::new));
+        let requests = if step == Some(None) { &[] } else { frame.requests };
+        let commands = parsed.read(node, frame.db, requests, !frame.ids.is_empty());
+        frames.push((frame, commands, step.flatten(), end));
     }
     parsed.prefetch(node);
 
@@ -201,9 +104,10 @@ pub(crate) fn run_frames(
     let mut now_micros = began_micros;
     let mut used_bytes = 0;
     let mut received = 0;
-    for (forward, commands, end) in &frames {
+    for (forward, commands, step, end) in &frames {
         let frame = FrameHeader::new(forward, deferred.origin(), now_ms);
-        let commands = parsed.frame(commands.clone(), forward.requests, forward.ids);
+        let commands =
+            parsed.frame(commands.clone(), forward.requests, forward.ids, step.as_deref());
         if frame.is_coalesced {
             count_duplicates(node, forward, &commands, UnixMillis(now_micros / 1000));
         }
@@ -341,7 +245,8 @@ impl FrameHeader {
         let mut parsed = ParsedCommands::take();
         let commands = parsed.read(node, self.db, &pending.requests, !pending.ids.is_empty());
         parsed.prefetch(node);
-        let commands = parsed.frame(commands, &pending.requests, &pending.ids);
+        let commands =
+            parsed.frame(commands, &pending.requests, &pending.ids, pending.step.as_deref());
         let indices = pending.indices.iter().map(|(index, _)| *index);
         let (left, hold) = self.answer(
             (node, parked),
@@ -375,12 +280,14 @@ impl FrameHeader {
             db: self.db,
             version: self.version,
         };
-        let slots = slots_of(head.spec, head.db, args.as_args());
+        let slots = pending.step.as_ref().and_then(|step| step.slots()).map(Slots::from);
+        let slots = slots.unwrap_or_else(|| slots_of(head.spec, head.db, args.as_args()));
         // Later requests of the frame may write.
         let dedup = decode_id(&pending.ids, self.origin, pending.indices[place].0, self.count)
             .map(|dedup| Box::new(DedupRequest { precedes_write: true, ..dedup }));
         let call = OwnedCall {
             dedup,
+            step: pending.step.clone(),
             tracker_id: self.tracker_id,
             routed_by: self.topology,
             priority: self.priority_of(pending.indices[place].0),
@@ -511,11 +418,15 @@ impl FrameHeader {
                 now,
                 is_blocked: false,
                 dedup: dedup.as_ref(),
+                step: commands.step,
                 tracker_id: self.tracker_id,
                 routed_by: self.topology,
                 priority: self.priority_of(index),
             };
-            let slots = request.slots(self.db, args);
+            let slots = match commands.step.and_then(Step::slots) {
+                Some(slots) => Slots::from(slots),
+                None => request.slots(self.db, args),
+            };
             is_over |= window_bytes == 0 || fills_link(node, start - first);
             // The earlier commands are checked first. Their slot may have become available by now, and this command must not
             // overtake them.
@@ -577,7 +488,9 @@ impl FrameHeader {
         }
         if !pending.is_empty() {
             (pending.ids, pending.window_bytes) = (ids.to_vec(), window_bytes);
+            pending.step = commands.step.cloned().map(Box::new);
         }
+        results.set_tick(out, commands.next_tick(node));
         (pending, answer_hold)
     }
 }

@@ -108,7 +108,12 @@ pub(super) fn step_slot(
     effects: &mut Vec<SlotEffect>,
 ) -> Option<DetachedEntries> {
     effects.clear();
+    let has_served = guard.companion().serves();
     guard.companion_mut().step(event, effects);
+    if !has_served && guard.companion().serves() {
+        // The former owner may have changed any key after a reader learned this node's tick (R37).
+        guard.stamp_all();
+    }
     let mut dropped = None;
     for effect in effects {
         match effect {

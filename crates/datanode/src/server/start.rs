@@ -30,6 +30,7 @@ use crate::state::network::CONTROL_QUEUE_MESSAGES_MAX;
 use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
+use crate::tasks::resolver;
 use crate::tasks::{
     control, credentials, drain, handover, housekeeping, mode_switch, near_cache, node_lease,
     reclaimer, replication, watchdog,
@@ -421,6 +422,8 @@ async fn open(
     node.workers.spawn(move |_| replication::run(replicating)).await;
     let caching = Arc::clone(&node);
     node.workers.spawn(move |worker| near_cache::run(caching, worker)).await;
+    let resolving = Arc::clone(&node);
+    node.workers.spawn(move |worker| resolver::run(resolving, worker)).await;
     let publishing = Arc::clone(&node);
     node.workers.spawn(move |worker| peer::pubsub_sender::run(publishing, worker)).await;
     let early = async {

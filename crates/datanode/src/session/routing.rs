@@ -1,7 +1,8 @@
 //! Runs commands with keys at the owners of their slots, and brings the replies back to the connection.
 //!
 //! A command enters at [`start`]. If it cannot run at once, it is queued. It then runs on this node later or is forwarded
-//! ([`forward`]), is [split] between several owners, or is [offloaded](offload) to a background thread.
+//! ([`forward`]), is [split] between several owners, is [committed](commit) in steps, or
+//! is [offloaded](offload) to a background thread.
 //!
 //! A frame of forwarded commands leaves through the worker's [outbox], where identical reads are [coalesced](coalesce). The owner's
 //! [response] then settles its commands, except for a [large reply](large_reply), which has to be fetched.
@@ -9,6 +10,7 @@
 pub(super) mod backpressure;
 pub(super) mod chunked;
 mod coalesce;
+pub(super) mod commit;
 pub(super) mod forward;
 pub(super) mod large_reply;
 pub(super) mod merge;

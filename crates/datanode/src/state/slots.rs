@@ -6,6 +6,7 @@ pub(crate) mod paused;
 mod read_leases;
 pub(crate) mod slot_stats;
 mod stale_replicas;
+mod transactions;
 
 use std::sync::OnceLock;
 
@@ -22,6 +23,7 @@ use self::paused::PausedSlots;
 use self::read_leases::ReadLeases;
 use self::slot_stats::SlotStats;
 use self::stale_replicas::StaleReplicas;
+use self::transactions::Transactions;
 use super::lifecycle::Lifecycle;
 
 /// The lock guard of a slot, with the slot's ownership state.
@@ -46,6 +48,7 @@ pub(crate) struct LocalSlots {
     pub(crate) fence: OwnershipFence,
     pub(crate) read_leases: ReadLeases,
     pub(crate) stale_replicas: StaleReplicas,
+    pub(crate) transactions: Transactions,
     changes: watch::Sender<u64>,
     state_changes: watch::Sender<()>,
 }
@@ -79,12 +82,13 @@ impl LocalSlots {
         }
     }
 
-    /// Returns a receiver that changes whenever a slot changes its state, the view is replaced, or recalled leases have ended.
+    /// Returns a receiver that changes whenever a slot changes its state, the view is replaced, recalled leases have ended, or
+    /// keys were unlocked for which a request waits.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Returns a receiver like [`Self::changes`] that ignores the end of recalled leases, which may be frequent.
+    /// Returns a receiver like [`Self::changes`] that ignores the end of recalled leases and of key locks, which may be frequent.
     pub(crate) fn state_changes(&self) -> watch::Receiver<()> {
         self.state_changes.subscribe()
     }
@@ -95,8 +99,8 @@ impl LocalSlots {
         self.state_changes.send_replace(());
     }
 
-    /// Wakes the commands that wait for a slot, because recalled leases have ended.
-    pub(crate) fn leases_ended(&self) {
+    /// Wakes the commands that wait for a slot, because recalled leases have ended or keys were unlocked.
+    pub(crate) fn wake_waiting(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 

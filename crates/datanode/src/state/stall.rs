@@ -37,11 +37,13 @@ pub(crate) enum Stall {
     ReplyRoom = 14,
     /// The command needs memory, which the node is about to free without evicting a key.
     Memory = 15,
+    /// A transaction across slots has locked one of the command's keys.
+    KeyLock = 16,
 }
 
 impl Stall {
     /// All stalls, in the order of their numbers.
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Migration,
         Self::Promotion,
         Self::Busy,
@@ -58,6 +60,7 @@ impl Stall {
         Self::NoLease,
         Self::ReplyRoom,
         Self::Memory,
+        Self::KeyLock,
     ];
 
     /// Returns whether the stall ends without a repair. A command waits for such a stall beyond its deadline.
@@ -74,9 +77,11 @@ impl Stall {
             | Self::LeaseRecall
             | Self::ReplyRoom
             | Self::Memory => true,
-            Self::DiskFault | Self::ReplicaUnresponsive | Self::TooFewReplicas | Self::NoLease => {
-                false
-            }
+            Self::DiskFault
+            | Self::ReplicaUnresponsive
+            | Self::TooFewReplicas
+            | Self::NoLease
+            | Self::KeyLock => false,
         }
     }
 
@@ -99,6 +104,7 @@ impl Stall {
             Self::NoLease => "no_lease",
             Self::ReplyRoom => "reply_room",
             Self::Memory => "memory",
+            Self::KeyLock => "key_lock",
         }
     }
 
@@ -121,6 +127,7 @@ impl Stall {
             Self::LeaseRecall => "waits for the near caches of other nodes to drop a key",
             Self::ReplyRoom => "waits for other clients to read their replies",
             Self::Memory => "waits for its owner to free memory",
+            Self::KeyLock => "has a key that a transaction has locked; see \"annulet status\"",
             Self::ModeSwitch => {
                 "waits for the NameNode to finish switching the mode of this database"
             }

@@ -58,8 +58,6 @@ pub(crate) struct Stats {
     /// Error replies.
     pub(crate) errors: ErrorCounts,
     pub(crate) sharding_refusals: ShardingRefusals,
-    /// The number of transactions of this node's clients that had keys in several slots.
-    pub(crate) split_transactions: AtomicU64,
     /// For each [`Stall`], the number of attempts to run a command that it has delayed.
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,

@@ -51,6 +51,11 @@ impl LocalTopology {
         NodeRef::clone(&self.identity.load())
     }
 
+    /// Returns whether `node` is this node, in its present incarnation.
+    pub(crate) fn is_me(&self, node: &NodeRef) -> bool {
+        **self.identity.load() == *node
+    }
+
     /// Gives the node a new incarnation. The caller holds [`Self::configuring`].
     pub(crate) fn renew_incarnation(&self) {
         let NodeRef { id, inc } = self.me();

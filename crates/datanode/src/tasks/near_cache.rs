@@ -49,7 +49,7 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
                 leases.sweep();
                 // A write may wait for memory although the recalls for an eviction are already over.
                 if std::mem::replace(&mut awaited_recalls, node.memory.awaits_recalls()) {
-                    node.slots.leases_ended();
+                    node.slots.wake_waiting();
                 }
                 // A new cluster assigns its slots first, so that they do not wait for leases that cannot exist.
                 let view = node.topology.view();
@@ -154,7 +154,7 @@ fn recall(node: &Arc<Node>, peers: Peers<'_>) {
                 })
             });
             if frees_a_key {
-                node.slots.leases_ended();
+                node.slots.wake_waiting();
             }
             if outcome.is_err() {
                 leases.overdue_holders.lock().push(holder);

@@ -166,6 +166,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
             now: UnixMillis(1),
             is_blocked: false,
             dedup: None,
+            step: None,
         };
         let mut out = bytes::BytesMut::new();
         let mut reply = annulet_resp::Reply::new(&mut out, annulet_resp::Version::Resp2);

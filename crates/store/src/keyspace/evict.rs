@@ -335,6 +335,10 @@ impl Evictor {
         if !is_candidate {
             return false;
         }
+        if slot.is_locked(entry.db(), entry.key(), true) {
+            round.evicted.has_skipped = true;
+            return false;
+        }
         let heat = slot.shared.heat(self.kind);
         let deadline = entry.expires_at();
         if rule.volatile_only && deadline.is_none()

@@ -4,13 +4,17 @@
 //! effect        = [kind u8][database u8][deadline u64?][key]?[number, LEB128]?[bytes]?
 //! access        = [kind u8][statistics u32]
 //! touch         = [kind u8][database u8][key][statistics u32]
+//! open          = [kind u8][bytes]
+//! close         = [kind u8][origin u64][number, LEB128]
 //! key, bytes    = [length, LEB128][bytes]
 //! ```
 //!
 //! An effect is a result, not a command: applied to equal entries it gives equal entries at any time. Deadlines are
 //! Unix times.
 
+use crate::log::TransactionId;
 use crate::primitives::access_stats::AccessStats;
+use crate::primitives::varint::put_number;
 use crate::primitives::varint::{ByteReader, number_bytes, put_bytes, put_deadline, put_length};
 use crate::primitives::{Db, UnixMillis};
 use crate::value::Type;
@@ -122,6 +126,16 @@ pub enum Effect<'a> {
         /// The database, or `None` for all.
         db: Option<Db>,
     },
+    /// Adds an intent or a decision to the slot's ledger.
+    Open {
+        /// The encoded [`LedgerRecord`](crate::LedgerRecord).
+        record: &'a [u8],
+    },
+    /// Removes an intent or a decision from the slot's ledger.
+    Close {
+        /// The attempt whose record is removed, or `None` for all.
+        id: Option<TransactionId>,
+    },
 }
 
 /// The bytes are not valid effects, or belong to another slot.
@@ -143,6 +157,9 @@ const WRITE_AT: u8 = 8;
 const RESERVE: u8 = 9;
 const COPY: u8 = 10;
 pub(super) const TOUCH: u8 = 11;
+const OPEN: u8 = 12;
+const CLOSE: u8 = 13;
+const CLOSE_ALL: u8 = 14;
 const ACCESS: u8 = 15;
 /// The kind of [`Effect::Edit`] is this number plus the number of the type.
 const EDIT: u8 = 16;
@@ -223,6 +240,16 @@ impl<'a> Effect<'a> {
             Effect::Flush { db } => {
                 out.extend_from_slice(&[FLUSH, db.map_or(ALL_DATABASES, Db::code)]);
             }
+            Effect::Open { record } => {
+                out.push(OPEN);
+                put_bytes(out, record);
+            }
+            Effect::Close { id: Some(id) } => {
+                out.push(CLOSE);
+                out.extend_from_slice(&id.origin.to_le_bytes());
+                put_number(out, id.number);
+            }
+            Effect::Close { id: None } => out.push(CLOSE_ALL),
         }
     }
 
@@ -251,7 +278,10 @@ impl<'a> Effect<'a> {
             | Effect::Copy { db, key, .. }
             | Effect::Touch { db, key, .. }
             | Effect::Persist { db, key } => Some((db, key)),
-            Effect::Access { .. } | Effect::Flush { .. } => None,
+            Effect::Access { .. }
+            | Effect::Flush { .. }
+            | Effect::Open { .. }
+            | Effect::Close { .. } => None,
         }
     }
 
@@ -269,7 +299,9 @@ impl<'a> Effect<'a> {
             | Effect::Persist { .. }
             | Effect::Access { .. }
             | Effect::Touch { .. }
-            | Effect::Flush { .. } => None,
+            | Effect::Flush { .. }
+            | Effect::Open { .. }
+            | Effect::Close { .. } => None,
         }
     }
 
@@ -293,6 +325,8 @@ impl<'a> Effect<'a> {
             Effect::Access { statistics } => return 1 + size_of_val(&statistics),
             Effect::Touch { statistics, .. } => size_of_val(&statistics),
             Effect::Expire { .. } => DEADLINE_BYTES,
+            Effect::Open { record } => return 1 + bytes(record),
+            Effect::Close { id } => return 1 + id.map_or(0, |id| 8 + number_bytes(id.number)),
             Effect::Delete { .. } | Effect::Persist { .. } | Effect::Flush { .. } => 0,
         };
         2 + self.key().map_or(0, bytes) + rest
@@ -335,8 +369,19 @@ impl<'a> Iterator for EffectDecoder<'a> {
 impl<'a> ByteReader<'a> {
     fn effect(&mut self) -> Option<Effect<'a>> {
         let [kind] = self.array()?;
-        if kind == ACCESS {
-            return Some(Effect::Access { statistics: u32::from_le_bytes(self.array()?) });
+        match kind {
+            ACCESS => {
+                return Some(Effect::Access { statistics: u32::from_le_bytes(self.array()?) });
+            }
+            OPEN => return Some(Effect::Open { record: self.bytes()? }),
+            CLOSE => {
+                let origin = u64::from_le_bytes(self.array()?);
+                return Some(Effect::Close {
+                    id: Some(TransactionId { origin, number: self.number()? }),
+                });
+            }
+            CLOSE_ALL => return Some(Effect::Close { id: None }),
+            _ => {}
         }
         let [db] = self.array()?;
         if kind == FLUSH {

@@ -21,7 +21,7 @@ pub(crate) const fn number_bytes(number: u64) -> usize {
 }
 
 /// Appends a byte string.
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }

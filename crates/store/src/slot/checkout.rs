@@ -52,7 +52,7 @@ impl<'k> OwnedEntries<'k> {
             shared,
             rows: EntryTable::new(),
             directory: None,
-            metadata: SlotMetadata::default(),
+            metadata: SlotMetadata::of_copy(),
             table_address: TableAddress::default(),
             next_expiry: AtomicU64::new(NO_EXPIRY),
             output: WriteOutput::default(),

@@ -130,6 +130,7 @@ pub fn translate_effects(
             Effect::Flush { db: Some(other) } if *other != db => continue,
             Effect::Flush { .. } => return Err(DatabaseFlushed),
             Effect::Copy { .. } => unreachable!("an export sends the copied entry instead"),
+            Effect::Open { .. } | Effect::Close { .. } => unreachable!("an export has no ledger"),
         }
         visit(previous.expect("the statistics of a key follow that key"), effect);
     }

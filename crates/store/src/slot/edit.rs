@@ -183,6 +183,7 @@ impl Entries<'_> {
     fn record_edit<T: Collection>(&mut self, db: Db, key: &[u8], edit: T::Edit<'_>) {
         if self.metadata.is_unobserved() {
             self.metadata.sequence += 1;
+            self.stamp(Some(key));
             return;
         }
         let mut bytes = Vec::new();

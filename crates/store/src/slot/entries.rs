@@ -267,6 +267,14 @@ impl Entries<'_> {
 
 /// Unlogged operations, used by reads, writes and the target of an export.
 impl Entries<'_> {
+    /// [Stamps](super::stamps) one key as changed, or all keys.
+    #[inline]
+    pub(crate) fn stamp(&self, key: Option<&[u8]>) {
+        if self.shared.stamps.tick() != 0 && !self.metadata.is_copy() {
+            self.shared.stamps.stamp(self.slot, key);
+        }
+    }
+
     /// Returns the bucket index of `key`, expired or not.
     pub(crate) fn find(&self, db: Db, key: &[u8]) -> Option<usize> {
         self.locate(db, key).bucket
@@ -282,7 +290,7 @@ impl Entries<'_> {
     }
 
     /// Returns the bucket index of `key`. Removes the entry if it has expired, or its expired hash fields, unless an
-    /// export of the slot is complete.
+    /// export of the slot is complete or a transaction is about to change the key.
     #[inline]
     pub(crate) fn live(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<usize> {
         let index = self.find(db, key)?;
@@ -297,7 +305,11 @@ impl Entries<'_> {
     #[inline(never)]
     fn live_after_expiry(&mut self, now: UnixMillis, index: usize) -> Option<usize> {
         let is_expired = self.tables.get(index)?.is_expired(now);
-        if self.metadata.stage() == ExportStage::Complete {
+        let (db, key) = self.tables.get(index).map(|it| (it.db(), it.key()))?;
+        // The effects of an intent fit only the entry as it is now.
+        if self.metadata.stage() == ExportStage::Complete || self.is_locked(db, key, false) {
+            // The entry stays, but readers see a change.
+            self.stamp(Some(key));
             return (!is_expired).then_some(index);
         }
         match is_expired {

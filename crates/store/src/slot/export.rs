@@ -367,6 +367,7 @@ impl Entries<'_> {
     #[inline]
     pub(crate) fn record(&mut self, effect: Effect<'_>) {
         self.metadata.sequence += 1;
+        self.stamp(effect.key());
         if !self.metadata.is_unobserved() {
             self.tell_observers(effect);
         }
@@ -388,7 +389,9 @@ impl Entries<'_> {
             Effect::Reserve { .. }
             | Effect::Access { .. }
             | Effect::Touch { .. }
-            | Effect::Copy { .. } => {}
+            | Effect::Copy { .. }
+            | Effect::Open { .. }
+            | Effect::Close { .. } => {}
         }
         let is_removal = matches!(effect, Effect::Delete { .. });
         let kind = if is_removal { ChangeKind::Removed } else { ChangeKind::Changed };
@@ -501,7 +504,9 @@ impl Entries<'_> {
             Effect::Reserve { .. }
             | Effect::Access { .. }
             | Effect::Touch { .. }
-            | Effect::Copy { .. } => {}
+            | Effect::Copy { .. }
+            | Effect::Open { .. }
+            | Effect::Close { .. } => {}
         }
         log.push(effect, budget)
     }
@@ -524,6 +529,7 @@ impl Entries<'_> {
         expires_at: Option<UnixMillis>,
     ) {
         self.metadata.sequence += 1;
+        self.stamp(Some(key));
         self.save_key(db, key, WriteKind::Replace);
         self.note_change(Some((db, key)), ChangeKind::Changed);
         if let Some(effects) = self.open_record() {

@@ -27,6 +27,7 @@ impl Entries<'_> {
         self.metadata.sequence = 0;
         self.metadata.set_replicated(false);
         self.clear_watchers();
+        self.clear_ledger();
         self.metadata.set_changed(None);
         self.take_all(None)
     }

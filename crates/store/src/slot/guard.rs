@@ -157,25 +157,37 @@ impl<'a, S> SlotGuard<'a, S> {
         (self.hash, self.shared)
     }
 
+    /// Returns the slot's metadata, which is a placeholder while the slot is checked out.
+    #[inline]
+    pub(super) fn metadata(&self) -> &SlotMetadata {
+        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
+        &unsafe { &*self.slot_data.parts.get() }.metadata
+    }
+
+    /// Counts all keys as changed for the readers of [write stamps](crate::WriteStamps). Another node may have written them.
+    pub fn stamp_all(&mut self) {
+        // A slot is never checked out when this node begins to serve it.
+        if !self.is_checked_out() {
+            self.entries().stamp(None);
+        }
+    }
+
     /// Returns whether the entries are [checked out](Self::check_out).
     #[inline]
     pub fn is_checked_out(&self) -> bool {
-        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
-        unsafe { &*self.slot_data.parts.get() }.metadata.is_checked_out()
+        self.metadata().is_checked_out()
     }
 
     /// Returns whether the slot is [replicated](Self::set_replicated).
     #[inline]
     pub fn is_replicated(&self) -> bool {
-        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
-        unsafe { &*self.slot_data.parts.get() }.metadata.is_replicated()
+        self.metadata().is_replicated()
     }
 
     /// Returns whether the slot is [replicated](Self::set_replicated) or [persistent](Self::set_persistent).
     #[inline]
     pub fn has_change_records(&self) -> bool {
-        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
-        unsafe { &*self.slot_data.parts.get() }.metadata.has_change_records()
+        self.metadata().has_change_records()
     }
 
     /// Returns the entries of the slot, which must not be checked out.

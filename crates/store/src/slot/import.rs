@@ -2,11 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::entry::UnreadableValue;
 use crate::entry::{Entry, EntryHeader};
+use crate::log::LedgerRecord;
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::{Db, UnixMillis};
+use crate::slot::ChangeKind;
 use crate::slot::Entries;
+use crate::slot::undo::WriteKind;
 use crate::value::{Collection, TypeVisitor};
 
 /// Maximum length of a string. No more memory than this is reserved for one.
@@ -53,12 +57,7 @@ impl Entries<'_> {
             if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
                 return Err(CorruptEffects { offset });
             }
-            if let Some((db, key)) = effect.input()
-                && (self.spilled_bytes() > 0 || self.shared.compression.values() > 0)
-                && db.slot_of(key) == self.slot
-            {
-                self.load(db, key).map_err(|_| CorruptEffects { offset })?;
-            }
+            self.load_input(effect).map_err(|_| CorruptEffects { offset })?;
             if self.metadata.is_unobserved() {
                 self.apply_one(effect, previous, now)
             } else {
@@ -68,6 +67,48 @@ impl Entries<'_> {
             previous = Some(effect);
             applied += 1;
         }
+    }
+
+    /// Makes the value that an effect needs a plain one in memory, if it is spilled or compressed.
+    pub(super) fn load_input(&mut self, effect: Effect<'_>) -> Result<(), UnreadableValue> {
+        match effect.input() {
+            Some((db, key))
+                if (self.spilled_bytes() > 0 || self.shared.compression.values() > 0)
+                    && db.slot_of(key) == self.slot =>
+            {
+                self.load(db, key)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Applies an effect as a write of this node, which all observers of the slot notice. Returns `None` when it does not fit the existing
+    /// value.
+    pub(super) fn apply_as_write(&mut self, effect: Effect<'_>, now: UnixMillis) -> Option<()> {
+        match effect {
+            Effect::Edit { db, key, of, edit } => {
+                return of.with(EditApplier {
+                    entries: self,
+                    db,
+                    key,
+                    edit,
+                    now,
+                    mode: EditMode::Write,
+                })?;
+            }
+            Effect::Copy { db, key, .. } => {
+                self.metadata.sequence += 1;
+                self.stamp(Some(key));
+                self.save_key(db, key, WriteKind::Replace);
+                self.note_change(Some((db, key)), ChangeKind::Changed);
+                return self.apply_observed(effect, None, now);
+            }
+            // The key has expired after the trial, under a shared lock.
+            Effect::Delete { db, key } if self.find(db, key).is_none() => return Some(()),
+            Effect::Touch { .. } => self.record_received(effect),
+            _ => self.record(effect),
+        }
+        self.apply_one(effect, None, now)
     }
 
     /// Continues numbering writes after the source's latest one.
@@ -90,7 +131,7 @@ impl Entries<'_> {
                     key,
                     edit,
                     now,
-                    records: true,
+                    mode: EditMode::Received,
                 })?;
             }
             Effect::Copy { db, key, .. } => {
@@ -101,6 +142,7 @@ impl Entries<'_> {
             }
             // The effect that an `Access` refers to is the last one in the record too.
             Effect::Reserve { .. } | Effect::Access { .. } => self.add_to_record(effect),
+            Effect::Open { .. } | Effect::Close { .. } => self.add_to_record(effect),
             Effect::Put { .. }
             | Effect::Expire { .. }
             | Effect::Touch { .. }
@@ -153,7 +195,14 @@ impl Entries<'_> {
                 }
             }
             Effect::Edit { db, key, of, edit } => {
-                of.with(EditApplier { entries: self, db, key, edit, now, records: false })??;
+                of.with(EditApplier {
+                    entries: self,
+                    db,
+                    key,
+                    edit,
+                    now,
+                    mode: EditMode::Unrecorded,
+                })??;
             }
             Effect::Copy { db, key, source_db, source } => {
                 (source_db.slot_of(source) == self.slot).then_some(())?;
@@ -173,6 +222,9 @@ impl Entries<'_> {
                 let all = self.take_all(db);
                 self.discard_all(all);
             }
+            Effect::Open { record } => self.insert_record(LedgerRecord::decode(record)?),
+            Effect::Close { id: Some(id) } => drop(self.remove_record(id)),
+            Effect::Close { id: None } => self.clear_ledger(),
         }
         Some(())
     }
@@ -193,8 +245,16 @@ struct EditApplier<'a, 'b> {
     key: &'a [u8],
     edit: &'a [u8],
     now: UnixMillis,
-    /// Whether the change record and an export get the edit.
-    records: bool,
+    mode: EditMode,
+}
+
+/// Which observers of a slot get an edit.
+enum EditMode {
+    Unrecorded,
+    /// The change record and an export.
+    Received,
+    /// All observers.
+    Write,
 }
 
 impl TypeVisitor for EditApplier<'_, '_> {
@@ -202,12 +262,13 @@ impl TypeVisitor for EditApplier<'_, '_> {
     type Result = Option<()>;
 
     fn run<T: Collection>(self) -> Option<()> {
-        let EditApplier { entries, db, key, edit, now, records } = self;
+        let EditApplier { entries, db, key, edit, now, mode } = self;
         let edit = T::decode(edit)?;
         let mut editor = entries.edit_ignoring_expiry::<T>(now, db, key).ok()?;
-        match records {
-            true => editor.apply_received(edit),
-            false => _ = editor.apply_unrecorded(edit),
+        match mode {
+            EditMode::Unrecorded => _ = editor.apply_unrecorded(edit),
+            EditMode::Received => editor.apply_received(edit),
+            EditMode::Write => _ = editor.apply(edit),
         }
         Some(())
     }

@@ -6,6 +6,7 @@ use crate::primitives::{DATABASES, Db, DbKind};
 use crate::slot::dump::SlotDump;
 use crate::slot::expiry::ExpiryScan;
 use crate::slot::export::ExportState;
+use crate::slot::ledger::Ledger;
 use crate::slot::undo::UndoLog;
 use crate::slot::watch::{KeyChange, WatchedKeys};
 
@@ -16,7 +17,7 @@ pub(crate) struct SlotMetadata {
     /// Changes whenever entries may have changed their buckets, which invalidates remembered bucket indices.
     pub(crate) generation: u32,
     stage: ExportStage,
-    /// The bits [`WATCHED`], [`REPLICATED`], [`PERSISTENT`] and [`DUMPED`].
+    /// The bits [`WATCHED`], [`REPLICATED`], [`PERSISTENT`], [`ON_TRIAL`], [`DUMPED`] and [`COPY`].
     observers: u8,
     has_undo: bool,
     is_checked_out: bool,
@@ -63,8 +64,12 @@ const WATCHED: u8 = 1;
 const REPLICATED: u8 = 2;
 /// The slot's changes form change records, for the disk.
 const PERSISTENT: u8 = 4;
+/// The slot's changes are collected for an intent, and will be rolled back.
+const ON_TRIAL: u8 = 16;
 /// Why a slot has change records.
-const RECORDED: u8 = REPLICATED | PERSISTENT;
+const RECORDED: u8 = REPLICATED | PERSISTENT | ON_TRIAL;
+/// The entries are a copy outside the keyspace, so their changes are not stamped.
+const COPY: u8 = 32;
 /// The slot has a dump under way.
 const DUMPED: u8 = 8;
 
@@ -96,6 +101,7 @@ struct ColdMetadata {
     watched: Option<WatchedKeys>,
     undo: Option<Box<UndoLog>>,
     dump: Option<Box<SlotDump>>,
+    ledger: Option<Box<Ledger>>,
     checkout: Option<Checkout>,
     /// The counts of the other databases.
     others: [KeyCounts; ALL_DATABASES as usize - 1],
@@ -138,6 +144,15 @@ pub(crate) struct KeyCounts {
 }
 
 impl SlotMetadata {
+    /// Returns the metadata of an empty table that is no part of the keyspace.
+    pub(crate) fn of_copy() -> Self {
+        Self { observers: COPY, ..Self::default() }
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        self.observers & COPY != 0
+    }
+
     pub(crate) fn count(&self, db: Db) -> KeyCounts {
         match (db.index().checked_sub(1), &self.cold) {
             (None, _) => self.first,
@@ -330,6 +345,10 @@ impl SlotMetadata {
         self.set_observer(PERSISTENT, true);
     }
 
+    pub(crate) fn set_on_trial(&mut self, is_on_trial: bool) {
+        self.set_observer(ON_TRIAL, is_on_trial);
+    }
+
     /// Returns whether the slot's changes form change records.
     #[inline]
     pub(crate) fn has_change_records(&self) -> bool {
@@ -428,6 +447,25 @@ impl SlotMetadata {
         Some(dump)
     }
 
+    #[inline]
+    pub(crate) fn ledger(&self) -> Option<&Ledger> {
+        self.cold.as_ref()?.ledger.as_deref()
+    }
+
+    pub(crate) fn ledger_mut(&mut self) -> Option<&mut Ledger> {
+        self.cold.as_mut()?.ledger.as_deref_mut()
+    }
+
+    pub(crate) fn ledger_or_default(&mut self) -> &mut Ledger {
+        self.cold.get_or_insert_default().ledger.get_or_insert_default()
+    }
+
+    pub(crate) fn take_ledger(&mut self) -> Option<Box<Ledger>> {
+        let ledger = self.cold.as_mut()?.ledger.take()?;
+        self.drop_cold_if_unused();
+        Some(ledger)
+    }
+
     /// Sets the counts of keys and bytes to those of `other`.
     pub(crate) fn copy_counts(&mut self, other: &SlotMetadata) {
         self.unpublished |= SHARDED;
@@ -521,6 +559,7 @@ impl SlotMetadata {
                 && cold.export.is_none()
                 && cold.undo.is_none()
                 && cold.dump.is_none()
+                && cold.ledger.is_none()
                 && cold.checkout.is_none();
             is_idle && cold.watched.is_none() && cold.changed.is_none() && cold.others == none
         };

@@ -13,7 +13,9 @@ use crate::primitives::{Db, DbKind};
 use crate::slot::dump::DumpUsage;
 use crate::slot::expiry::EarliestDeadlines;
 use crate::slot::key_counters::KeyCounters;
+use crate::slot::ledger::LedgerIndex;
 use crate::slot::sampling::KeySampler;
+use crate::slot::stamps::WriteStamps;
 
 /// Number of per-thread counters. With more threads, some share a counter.
 const PARTS: usize = 16;
@@ -41,6 +43,8 @@ pub(crate) struct SharedState {
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
     pub(crate) earliest_deadlines: EarliestDeadlines,
+    pub(crate) ledgers: LedgerIndex,
+    pub(crate) stamps: WriteStamps,
     /// Number of checkouts and exports so far, which gives each its id.
     pub(crate) ids: AtomicU64,
     /// The memory that the dumps of all slots take.

@@ -157,6 +157,22 @@ impl Entries<'_> {
         }));
     }
 
+    /// Opens the undo log like [`begin_undo`](Self::begin_undo), and collects the effects of the writes for
+    /// [`end_trial`](Self::end_trial).
+    pub fn begin_trial(&mut self) {
+        self.begin_undo();
+        self.metadata.set_on_trial(true);
+    }
+
+    /// Rolls back the writes since [`begin_trial`](Self::begin_trial), and returns their encoded effects.
+    pub fn end_trial(&mut self, now: UnixMillis) -> Vec<u8> {
+        let start = self.metadata.undo().map_or(0, |undo| undo.record_bytes);
+        let effects = self.output.record.as_ref().map(|it| it.effects[start..].to_vec());
+        self.metadata.set_on_trial(false);
+        self.rollback(now);
+        effects.unwrap_or_default()
+    }
+
     /// Returns the memory in bytes that the undo log takes beyond [`used_bytes`](Self::used_bytes), including the removed values
     /// that it keeps and the open change record. The pages that it no longer shares with a large collection are estimated. Takes constant time.
     pub fn undo_bytes(&self) -> u64 {

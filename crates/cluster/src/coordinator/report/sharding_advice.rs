@@ -45,13 +45,7 @@ pub(super) fn sharding_notes(cluster: &Cluster, databases: &[DatabaseRow]) -> Ve
              if it is a cache, {first_step}spread it with \"annulet shard {db}\""
         ))
     };
-    let mut notes: Vec<_> = databases.iter().filter_map(advice).collect();
-    let split = cluster.members.values().map(|member| member.load.split_transactions);
-    let split = split.fold(0, u64::saturating_add);
-    notes.extend((split > 0).then(|| format!(
-        "split transactions since the nodes started: {split}; a MULTI with keys in several slots is not atomic across them"
-    )));
-    notes
+    databases.iter().filter_map(advice).collect()
 }
 
 /// Returns a warning for each database that has keys which clients cannot see. This happens only if the store was lost or rolled back during or after a switch.

@@ -26,6 +26,7 @@ pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<Stri
     warnings.extend(clock_warnings(cluster));
     warnings.extend(cluster.members.values().filter_map(certificate_warning));
     warnings.extend(refusals.warnings(cluster.last_tick_ms));
+    warnings.extend(cluster.members.values().filter_map(in_doubt_warning));
     warnings.extend(hidden_key_warnings(cluster));
     warnings.extend(sharding_warnings(cluster));
     let releases = cluster.members.values().map(|member| member.release.as_str());
@@ -161,4 +162,13 @@ fn load_warnings(cluster: &Cluster, member: &Member) -> impl Iterator<Item = Str
         format!("{id} could not read spilled values (errors: {count}); check its disk, and restart it if replicas or a data directory have its keys")
     });
     [full, oom, unwritable, unreadable].into_iter().flatten()
+}
+
+/// Returns a warning if a member has keys that stay locked, because it cannot learn the outcome of their transactions.
+fn in_doubt_warning(member: &Member) -> Option<String> {
+    let slot = member.load.silent_anchor?;
+    Some(format!(
+        "slot {slot} keeps transactions in doubt, so some keys on {} stay locked until that slot is served again; bring back the slot's owner, or check the network between the two nodes",
+        member.node().id
+    ))
 }

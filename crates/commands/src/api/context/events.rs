@@ -22,7 +22,7 @@ impl Context<'_> {
 
     /// Adds the events of a command that has run, if events are collected.
     #[inline]
-    pub(crate) fn add_events(&mut self, spec: &Spec, args: Args<'_>) {
+    pub fn add_events(&mut self, spec: &Spec, args: Args<'_>) {
         if let Some(events) = self.events.take() {
             *self.events = Some(self.events_of(events, spec, args));
         }

@@ -10,6 +10,7 @@ use annulet_store::{Db, Entries};
 use super::Context;
 use crate::api::acl::Denial;
 use crate::api::dispatcher::Dispatcher;
+use crate::api::events::KeyEvent;
 use crate::api::functions::FunctionLibraries;
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::{ChannelKind, Outcome, PubSub, Spec};
@@ -153,6 +154,15 @@ pub struct PubSubMessage {
     pub text: Vec<u8>,
 }
 
+/// What commands have done [on trial](Context::on_trial), before they were rolled back.
+#[derive(Debug, Default)]
+pub struct Trial {
+    /// The encoded effects in each locked slot, in ascending order of the slots.
+    pub effects: Vec<Vec<u8>>,
+    /// The keyspace events, in order.
+    pub events: Vec<KeyEvent>,
+}
+
 /// The state of a running script or transaction.
 pub(crate) struct NestedState<'a> {
     pub(crate) dispatcher: &'a dyn Dispatcher,
@@ -219,6 +229,30 @@ impl<'a> Context<'a> {
         supervisor: &dyn Supervisor,
         run: impl FnOnce(&mut Context<'_>) -> Outcome,
     ) -> Outcome {
+        self.nest(dispatcher, supervisor, None, run)
+    }
+
+    /// Runs commands like [`atomically`](Self::atomically), but always rolls them back. Returns what they would have done.
+    ///
+    /// # Errors
+    /// The error of `run`.
+    pub fn on_trial(
+        &mut self,
+        dispatcher: &dyn Dispatcher,
+        supervisor: &dyn Supervisor,
+        run: impl FnOnce(&mut Context<'_>) -> Outcome,
+    ) -> Result<Trial, Error> {
+        let mut trial = Trial::default();
+        self.nest(dispatcher, supervisor, Some(&mut trial), run).map(|()| trial)
+    }
+
+    fn nest(
+        &mut self,
+        dispatcher: &dyn Dispatcher,
+        supervisor: &dyn Supervisor,
+        trial: Option<&mut Trial>,
+        run: impl FnOnce(&mut Context<'_>) -> Outcome,
+    ) -> Outcome {
         let state = NestedState {
             dispatcher,
             supervisor,
@@ -236,19 +270,35 @@ impl<'a> Context<'a> {
             nested: Some(Box::new(state)).into(),
             ..*self
         };
-        nested.locked.iter_mut().for_each(Entries::begin_undo);
+        nested.locked.iter_mut().for_each(if trial.is_some() {
+            Entries::begin_trial
+        } else {
+            Entries::begin_undo
+        });
         let outcome = run(&mut nested);
         nested.retain_unwritten_loads();
         (self.events, self.load_state) = (nested.events, nested.load_state);
         if outcome.is_ok() {
-            nested.locked.iter_mut().for_each(Entries::commit);
             (self.hits, self.misses) = (nested.hits, nested.misses);
-        } else {
-            nested.locked.iter_mut().for_each(|entries| entries.rollback(self.now));
-            if let (Some(events), Some((list_len, changes_len))) = (&mut *self.events, earlier) {
-                events.list.truncate(list_len);
-                events.changes.truncate(changes_len);
-                events.has_flushed = false;
+        }
+        if outcome.is_ok() && trial.is_none() {
+            nested.locked.iter_mut().for_each(Entries::commit);
+            return outcome;
+        }
+        let mut undone = Vec::new();
+        if let (Some(events), Some((list_len, changes_len))) = (&mut *self.events, earlier) {
+            undone = events.list.split_off(list_len);
+            events.changes.truncate(changes_len);
+            events.has_flushed = false;
+        }
+        let slots = nested.locked.iter_mut();
+        match trial {
+            None => slots.for_each(|entries| entries.rollback(self.now)),
+            Some(trial) => {
+                let effects = slots.map(|entries| entries.end_trial(self.now)).collect();
+                *trial = Trial { effects, events: undone };
+                // The rollback has restored the stubs.
+                self.load_state.iter_mut().for_each(|it| it.forget_loaded());
             }
         }
         outcome

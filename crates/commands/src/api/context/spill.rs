@@ -67,6 +67,12 @@ impl Spec {
     }
 }
 
+impl LoadState {
+    pub(super) fn forget_loaded(&mut self) {
+        self.loaded.clear();
+    }
+}
+
 impl Context<'_> {
     /// Loads the spilled values that a request needs. Its keys must be in the locked slots.
     ///

@@ -27,6 +27,20 @@ pub const EXEC_PARTS: Spec = Spec {
     extras: &Extras::NONE,
 };
 
+/// Runs the parts of a transaction that only reads and watches no key. Unlike [`EXEC_PARTS`], it may be repeated.
+pub static READ_PARTS: Spec =
+    Spec { name: "*read", flags: Flags::READ.and(Flags::TRANSACTION_PARTS), ..EXEC_PARTS };
+
+/// Stands for the steps of a commit that have no commands, such as APPLY. The DataNode runs those steps itself.
+pub static COMMIT_STEP: Spec = Spec {
+    name: "*step",
+    arity: Arity::Exactly(1),
+    keys: Keys::None,
+    flags: Flags::WRITE,
+    run: Run::Keys(|_, _, _| Err(malformed())),
+    ..EXEC_PARTS
+};
+
 const REQUEST: u8 = b'*';
 const CONTINUATION: u8 = b'C';
 const WATCHED: u8 = b'W';
@@ -70,8 +84,11 @@ pub fn exec_abort(reason: &Error) -> Error {
     Error::Other(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
 
+fn malformed() -> Error {
+    Error::other("ERR malformed transaction from another node")
+}
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let malformed = || Error::other("ERR malformed transaction from another node");
     let table = cx.nested()?.dispatcher;
     let pairs = || (1..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
     cx.budget(Cost::Commands(args.len() / 2))?;
@@ -178,6 +195,41 @@ pub fn scripts_named_by(table: &dyn Dispatcher, spec: &Spec, args: Args<'_>) -> 
     }
     let requests = args.iter().skip(2).step_by(2).filter(|part| names_script(part));
     requests.filter_map(|request| sha1(parse(request).as_args())).collect()
+}
+
+/// Calls `visit` with each key that a request may use, and with whether it may change that key. The request may be [`EXEC_PARTS`].
+///
+/// The last argument is true if the request may also use other keys of that key's slot, as a script may.
+pub fn visit_keys(
+    table: &dyn Dispatcher,
+    spec: &Spec,
+    args: Args<'_>,
+    mut visit: impl FnMut(&[u8], bool, bool),
+) {
+    let uses_others =
+        |spec: &Spec| spec.is_script() || spec.flags.contains(Flags::READS_UNNAMED_KEYS);
+    let mut visit_named = |spec: &Spec, args: Args<'_>, slot_key: Option<&[u8]>| {
+        let keys = spec.keys.positions(args).map(|at| args.at(at));
+        let slot_key = slot_key.filter(|_| uses_others(spec));
+        keys.chain(slot_key).for_each(|key| visit(key, spec.has_effects(), uses_others(spec)));
+    };
+    if !spec.flags.contains(Flags::TRANSACTION_PARTS) {
+        return visit_named(spec, args, None);
+    }
+    let mut parser = RequestParser::new(Limits::default());
+    let mut watched = Vec::new();
+    for (key, part) in (2..args.len()).step_by(2).map(|at| (args.at(at - 1), args.at(at))) {
+        match TransactionPart::decode(part) {
+            Some(TransactionPart::Request(request) | TransactionPart::Continuation(request)) => {
+                // A malformed request fails the whole transaction when it runs.
+                let Ok(Progress::Request { .. }) = parser.parse(request) else { return };
+                let Ok(spec) = resolve_checked(table, parser.args(request)) else { return };
+                visit_named(spec, parser.args(request), Some(key));
+            }
+            Some(TransactionPart::Watched(_)) | None => watched.push(key),
+        }
+    }
+    watched.into_iter().for_each(|key| visit(key, false, false));
 }
 
 /// Calls `visit` with each request among the arguments of [`EXEC_PARTS`], for as long as it returns true.

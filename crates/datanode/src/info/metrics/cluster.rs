@@ -150,8 +150,14 @@ pub(super) const ANNULET: &[MetricRow] = &[
         "annulet_forwarded_commands_total",
         "Commands forwarded to the owner of their keys",
     ),
-    MetricRow::counter("annulet_split_transactions", |it| get(&it.node.stats.split_transactions))
-        .exported("annulet_split_transactions_total", "Transactions with keys in several slots"),
+    MetricRow::counter("annulet_transaction_commits", |it| get(&it.node.slots.transactions.commits))
+        .exported("annulet_transaction_commits_total", "Writes across slots that this node has committed for its clients"),
+    MetricRow::counter("annulet_transaction_restarts", |it| get(&it.node.slots.transactions.restarts))
+        .exported("annulet_transaction_restarts_total", "Attempts of writes across slots that had no effect and were repeated"),
+    MetricRow::counter("annulet_repeated_reads", |it| get(&it.node.slots.transactions.repeated_reads))
+        .exported("annulet_repeated_reads_total", "Reads across nodes that were repeated because a key may have changed meanwhile"),
+    MetricRow::gauge("annulet_open_intents", |it| get(&it.node.slots.transactions.open_intents))
+        .exported("annulet_open_intents", "Prepared parts of transactions in this node's slots, whose keys are locked"),
     MetricRow::counter("annulet_sharding_refusals", |it| get(&it.node.stats.sharding_refusals.total))
         .exported(
             "annulet_sharding_refusals_total",

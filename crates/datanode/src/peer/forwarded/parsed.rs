@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::ops::Range;
 
+use annulet_commands::COMMIT_STEP;
 use annulet_commands::{CommandTable, Group, Run, Spec, resolve_checked};
 use annulet_resp::{Args, Batch, Progress, RequestParser};
 use annulet_ring::Slot;
@@ -10,6 +11,7 @@ use annulet_store::{Db, KeyHash};
 
 use crate::exec::call::{Slots, slots_of};
 use crate::exec::run;
+use crate::exec::step::Step;
 use crate::node::Node;
 use crate::peer::link::wire::LIMITS;
 use crate::peer::link::wire::forward::FRAME_COMMANDS_MAX;
@@ -52,6 +54,8 @@ pub(super) struct FrameCommands<'a> {
     pub(super) requests: &'a [u8],
     /// The encoded ids by which retries are deduplicated.
     pub(super) ids: &'a [u8],
+    /// The step as which the commands run, if any.
+    pub(super) step: Option<&'a Step>,
 }
 
 impl ParsedCommands {
@@ -134,12 +138,25 @@ impl ParsedCommands {
         positions: Range<usize>,
         requests: &'a [u8],
         ids: &'a [u8],
+        step: Option<&'a Step>,
     ) -> FrameCommands<'a> {
-        FrameCommands { parsed: self, positions, requests, ids }
+        FrameCommands { parsed: self, positions, requests, ids, step }
     }
 }
 
 impl FrameCommands<'_> {
+    /// Returns the tick for the answer, after the commands have run. It rises after writes, so that the sender's next read on several
+    /// nodes does not count them as concurrent, and after such a read, so that its repetition can succeed.
+    #[inline]
+    pub(super) fn next_tick(&self, node: &Node) -> u64 {
+        let stamps = node.slots.keyspace().stamps();
+        match stamps.tick() {
+            0 if self.step.is_none() => 0,
+            tick if self.step.is_none() && self.ids.is_empty() => tick,
+            _ => stamps.advance(),
+        }
+    }
+
     /// Returns each command with its arguments, in order.
     #[inline]
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ParsedCommand, Args<'_>)> {
@@ -187,6 +204,7 @@ pub(super) fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
             .or_else(|| resolve_checked(&CommandTable, args).ok())
     };
     let spec = annulet_commands::resolve(args).ok().or_else(internal)?;
-    (spec.runs_on_locked_slots(db) && (db.is_unsharded() || spec.keys.first(args).is_some()))
-        .then_some(spec)
+    let has_slots =
+        db.is_unsharded() || spec.keys.first(args).is_some() || std::ptr::eq(spec, &COMMIT_STEP);
+    (spec.runs_on_locked_slots(db) && has_slots).then_some(spec)
 }

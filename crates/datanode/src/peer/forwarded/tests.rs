@@ -24,6 +24,7 @@ fn frame_with_script(id: u64, script: &str) -> BytesMut {
         requests: &requests,
         ids: &[],
         tracker_id: 0,
+        step: &[],
         duplicates: &[],
     }
     .encode(&mut frame);

@@ -73,6 +73,10 @@ pub(crate) struct PeerLink {
     pub(crate) index: usize,
     /// How long reads have lately been queued on their way to the other node and back.
     pub(crate) queue_delay: QueueDelay,
+    /// The highest tick that an answer on this link has had. It starts at 0, because the other process may be a new one.
+    pub(crate) tick: Cell<u64>,
+    /// Whether a request has been unanswered for 50 ms, and no forwarded command has been answered since.
+    pub(crate) is_overdue: Cell<bool>,
     from: NodeRef,
     to: NodeRef,
     /// The connection counts as broken if the other node has unanswered requests and sends nothing for this many milliseconds. This is
@@ -156,6 +160,8 @@ impl PeerLinks {
         let link = Rc::new(PeerLink {
             index,
             queue_delay: QueueDelay::default(),
+            tick: Cell::new(0),
+            is_overdue: Cell::new(false),
             from: me,
             to: member.node.clone(),
             timeout_ms: node.settings.initial.peer_timeout_ms,
@@ -413,6 +419,8 @@ impl PeerLink {
             if is_binary(input) {
                 match ForwardResponse::decode(input) {
                     Decoded::Frame { frame: response, length } => {
+                        self.tick.update(|tick| tick.max(response.tick));
+                        self.is_overdue.set(false);
                         self.answer(response.id, LinkResponse::Results { response, received_ms });
                         input.advance(length);
                     }

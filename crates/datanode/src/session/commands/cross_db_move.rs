@@ -276,6 +276,6 @@ async fn ask(
     let head = RequestHead { spec, db, version: Version::Resp2 };
     let split = SplitRequest { head, args: args.as_args() };
     let [answer] =
-        split::run_parts(shared, &split, 0..1, &RefCell::default()).await?.into_strings();
+        split::run_parts(shared, &split, &RefCell::default(), u64::MAX).await?.into_strings();
     Ok(answer)
 }

@@ -1,15 +1,16 @@
 //! Runs transactions. The commands after MULTI are [queued](super::transaction_queue), and EXEC turns those with keys into one
 //! request.
 //!
-//! That request runs like any other command with keys. It is therefore atomic if one node owns all of its slots. Otherwise each
-//! owner runs its own part atomically.
+//! That request runs like any other command with keys. If it writes in several slots, it is [committed](crate::session::routing::commit)
+//! in steps.
 //!
 //! The commands without keys run on this node afterwards, and only if the request has run. A transaction that is aborted
 //! therefore has no effect.
 
 use std::rc::Rc;
 
-use annulet_commands::{Group, Mode, NodeCommand, Run, Spec, Transaction, exec_abort, no_script};
+use annulet_commands::READ_PARTS;
+use annulet_commands::{Group, NodeCommand, Run, Spec, Transaction, exec_abort, no_script};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
@@ -29,7 +30,7 @@ use crate::session::connection::state::{ConnectionState, encode};
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split, start};
-use crate::state::stats::{self, CallReport, SlowCall};
+use crate::state::stats::{CallReport, SlowCall};
 
 /// The queued commands of a transaction may take at most this many bytes, because they may have to be forwarded to another node in one
 /// message.
@@ -227,6 +228,7 @@ impl TransactionState {
             return self.reject(connection, Some(request.spec), &Error::Other(text));
         }
         queue.bytes = bytes;
+        queue.has_effects |= request.spec.has_effects();
         queue.commands.push(queued);
         connection.reply(|reply| reply.simple("QUEUED"));
     }
@@ -257,23 +259,20 @@ impl TransactionState {
             return connection.respond(request, |_, _| Err(error));
         }
         let watched = watch::take(&connection.shared);
-        let args = queue.take_request(node, &watched);
+        let spec = if queue.only_reads() && watched.is_empty() { &READ_PARTS } else { &PARTS };
+        let args = queue.take_request(spec, node, &watched);
         if request.db.is_unsharded() {
             let switch = &node.migration.mode_switch;
             switch.note_request(request.db, &PARTS, args.as_args(), request.now_micros);
         }
         if !is_exclusive {
-            let request = Request { spec: &PARTS, args: args.as_args(), encoded: None, ..request };
-            let slots = slots_of(&PARTS, request.db, request.args);
-            // The cluster port refuses such a transaction.
-            if slots.len() > 1 && connection.shared.mode != Mode::Cluster {
-                stats::add(&node.stats.split_transactions, 1);
-            }
+            let request = Request { spec, args: args.as_args(), encoded: None, ..request };
+            let slots = slots_of(spec, request.db, request.args);
             return start::run_or_queue(connection, node, &request, &slots);
         }
         barrier::spawn(&connection.shared, request, async move |shared, command, out| {
             shared.add_barrier_bytes(queue.bytes);
-            let head = RequestHead { spec: &PARTS, ..command.head };
+            let head = RequestHead { spec, ..command.head };
             let outcome = run_at_owners(shared, head, args, &watched, command).await;
             shared.barrier.is_writing.set(false);
             monitor::show_reported(shared, &mut command.report.borrow_mut());
@@ -286,7 +285,7 @@ impl TransactionState {
                     finish(*queue, shared, replies.into_iter(), head.version, out).await;
                 }
                 Err(error) => {
-                    // Without an error the owner has removed the watchers.
+                    // Otherwise the owner has removed the watchers, or `run_at_owners` has.
                     watch::release(shared, watched);
                     return Err(error);
                 }
@@ -384,13 +383,12 @@ async fn run_at_owners(
         return Err(Error::Other(reason.to_owned()));
     }
     let has_one_slot = slots_of(head.spec, head.db, args).len() == 1;
-    if !watched.is_empty() && !has_one_slot {
-        return Err(Error::CrossSlot { db: head.db.number() });
-    }
     let split = SplitRequest { head, args };
     chunked::check_slot(shared, &split).await?;
-    if !has_one_slot {
-        stats::add(&shared.node.stats.split_transactions, 1);
+    let outcome = split::run_for_barrier(shared, &split, command, has_one_slot).await;
+    if !has_one_slot && outcome.is_ok() {
+        // A trial restores the watchers that it has checked.
+        watch::release(shared, watched.to_vec());
     }
-    split::run_for_barrier(shared, &split, command, has_one_slot).await
+    outcome
 }

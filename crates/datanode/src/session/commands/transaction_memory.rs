@@ -62,7 +62,7 @@ impl MemoryCheck {
         barrier::wait_for(shared, None, async move |shared| {
             let head = RequestHead { spec: &CHECK_MEMORY, db, version: Version::Resp2 };
             let split = SplitRequest { head, args: args.as_args() };
-            let outcome = split::run_parts(shared, &split, 0..1, &RefCell::default()).await;
+            let outcome = split::run_parts(shared, &split, &RefCell::default(), u64::MAX).await;
             // EXEC reports any other problem.
             answer.set(outcome.err().filter(|error| error.code() == Error::OutOfMemory.code()));
         });

@@ -55,6 +55,8 @@ pub(crate) struct TransactionQueue {
     changes_functions: bool,
     /// True if a scripting command has been queued.
     pub(super) has_scripts: bool,
+    /// True if a queued command may change keys or publish a message.
+    pub(super) has_effects: bool,
     /// True if the user's permissions have changed since the queued commands were checked.
     pub(super) needs_recheck: bool,
     pub(super) memory_check: MemoryCheck,
@@ -110,6 +112,11 @@ impl TransactionQueue {
         !self.commands.is_empty()
             && self.new_scripts.is_empty()
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
+    }
+
+    /// Returns whether the commands with keys only read, so that they may run again.
+    pub(super) fn only_reads(&self) -> bool {
+        !self.has_effects && !self.has_scripts
     }
 
     /// Returns one key of each queued command that has keys.
@@ -247,7 +254,12 @@ impl TransactionQueue {
 
     /// Packs the watched keys and the queued commands with keys into one internal request, which EXEC sends to the nodes that own the
     /// keys. The encoded commands are moved out of the queue.
-    pub(super) fn take_request(&mut self, node: &Node, watched: &[WatchRegistration]) -> OwnedArgs {
+    pub(super) fn take_request(
+        &mut self,
+        spec: &Spec,
+        node: &Node,
+        watched: &[WatchRegistration],
+    ) -> OwnedArgs {
         let first_key = self.keys().chain(watched.iter().map(|it| &it.key[..])).next();
         // Stands for the first key, which may be long and would be repeated.
         let mut anywhere =
@@ -255,7 +267,7 @@ impl TransactionQueue {
         let slot = first_key.map(Slot::of_key);
         let mut args =
             OwnedArgs::with_capacity(1 + 2 * self.commands.len(), self.bytes.min(FIRST_BYTES_MAX));
-        args.push(PARTS.name.as_bytes());
+        args.push(spec.name.as_bytes());
         let mut add = |key: &[u8], part: TransactionPart<'_>| {
             args.push(key);
             args.push(&part.encode());

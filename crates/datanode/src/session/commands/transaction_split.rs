@@ -52,7 +52,7 @@ impl SplitCommand {
     /// command.
     pub(crate) fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
         let count = self.keys.iter().map(Vec::len).sum();
-        let mut merged = MergedReply::new(&self.spec.run, 0..count);
+        let mut merged = MergedReply::new(&self.spec.run, count);
         let mut failed = None;
         for (keys, part) in self.keys.iter().zip(replies) {
             failed = failed.or(merged.add(keys, &part).err());

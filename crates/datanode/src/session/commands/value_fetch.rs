@@ -254,7 +254,7 @@ impl<'a> ValueFetch<'a> {
             std::iter::once(spec.name.as_bytes()).chain(pairs).chain(part).collect();
         let head = RequestHead { spec, db: self.db, version: Version::Resp2 };
         let split = SplitRequest { head, args: args.as_args() };
-        split::run_parts(self.shared, &split, 0..keys.len(), self.report).await
+        split::run_parts(self.shared, &split, self.report, u64::MAX).await
     }
 
     fn count(&mut self, bytes: usize) -> Result<(), Error> {

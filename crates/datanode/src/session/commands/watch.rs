@@ -147,5 +147,5 @@ async fn send(
     }
     let head = RequestHead { spec, db: first.db, version: Version::Resp2 };
     let split = SplitRequest { head, args: args.as_args() };
-    split::run_parts(shared, &split, 0..split.keys(), &RefCell::default()).await.map(drop)
+    split::run_parts(shared, &split, &RefCell::default(), u64::MAX).await.map(drop)
 }

@@ -66,12 +66,8 @@ impl ConnectionState {
             }
             None => Vec::new(),
         };
-        let header = IdsHeader {
-            client: self.client_id,
-            answered_below: answered_below.get(),
-            sent,
-            part: 0,
-        };
+        let header =
+            IdsHeader { client: self.client_id, answered_below: answered_below.get(), sent };
         header.encode(commands.map(ReplyIndex::get), &lost)
     }
 
@@ -119,7 +115,6 @@ impl ConnectionState {
             origin: self.node.topology.me().inc.0 as u64,
             client: self.client_id,
             index: reply_index.get(),
-            part: 0,
         };
         Some(DedupRequest { id, sent: lost.first, lost: Some(lost), ..DedupRequest::default() })
     }

@@ -222,7 +222,7 @@ impl ConnectionState {
     /// such as LPOP must not run, because the popped data would be lost. A write that waits for a retry must not run either, because
     /// it could overwrite a later write that the same client sends on a new connection.
     ///
-    /// Commands that only wait for read leases are the exception. Without the near cache they would have run already, so they
+    /// Commands that only wait for read leases or key locks are the exception. On a single server they would have run already, so they
     /// count like commands that are on their way to another node.
     pub(crate) fn may_outlive_client(&self) -> bool {
         let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
@@ -230,12 +230,14 @@ impl ConnectionState {
             && (!is_unsafe || !self.has_any_queued() || self.only_awaits_recalls())
     }
 
-    /// Returns whether some commands wait for a retry, and all of those wait for the recall of read leases.
+    /// Returns whether some commands wait for a retry, and all of those wait for the recall of read leases or for key locks.
     fn only_awaits_recalls(&self) -> bool {
         let order = self.order();
         let mut reasons = order.wait_reasons().peekable();
         reasons.peek().is_some()
-            && reasons.all(|(reason, _)| *reason == WaitReason::Stalled(Stall::LeaseRecall))
+            && reasons.all(|(reason, _)| {
+                matches!(reason, WaitReason::Stalled(Stall::LeaseRecall | Stall::KeyLock))
+            })
     }
 
     /// Records that the connection has ended, and wakes the tasks that wait for that.

@@ -1,7 +1,7 @@
-//! Runs a large command on several slots, such as an MGET of many keys, in chunks. The slots are locked separately for each
-//! chunk.
+//! Runs a large command on several slots, such as an MGET of many keys, while the connection's later requests wait.
 //!
-//! The command is a barrier, so its own connection never sees it half done. Other clients may.
+//! Up to [`ATOMIC_KEYS_MAX`] keys and [`ATOMIC_BYTES_MAX`] bytes, the command is atomic like any other. Beyond that it runs as a series of
+//! chunks, each of which is atomic. Its own connection never sees it half done, but other clients may.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -15,17 +15,22 @@ use bytes::BytesMut;
 use super::merge::MergedReply;
 use super::split::SplitRequest;
 use super::{forward, split};
+use crate::exec::step::StepRefusal;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::util::time_slice::TimeSlice;
 
-/// The largest number of keys that a command on several slots, such as MGET, processes in one step. A command with more keys is
-/// divided into chunks that run one after another.
+/// A command with more keys is not atomic. It would lock the keys of nearly all slots, for longer than other clients should wait.
+const ATOMIC_KEYS_MAX: usize = 10_000;
+
+/// A command is not atomic if its request, or the reply of one owner, has more bytes.
+const ATOMIC_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// A command on several slots with more keys is large. This is also the largest number of keys in a chunk.
 pub(crate) const KEYS_MAX: usize = 512;
-/// The largest request, in bytes, that a command on several slots, such as MSET, processes in one step. A longer request is divided
-/// into chunks of keys, each within this limit unless it has only one key.
+/// A command on several slots with more bytes is large. This is also the size of a chunk, unless that has only one key.
 pub(crate) const BYTES_MAX: usize = 1024 * 1024;
 /// The number of keys in the first chunk of a large read, such as an MGET, that runs in chunks. It is small because the lengths of the
 /// values are not known yet.
@@ -40,8 +45,7 @@ const BUFFERED_REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// constant is N. Buffering more could get the client disconnected.
 const BUFFERED_REPLY_SHARE: usize = 8;
 
-/// Returns whether a multi-key request has to be divided into chunks of keys that run one after another. This is so if the request is
-/// large and its keys are in several slots.
+/// Returns whether a multi-key request is large, and has its keys in several slots.
 pub(crate) fn is_needed(request: Request<'_>) -> bool {
     let Request { spec, args, db, .. } = request;
     let mut slots = spec.keys.positions(args).map(|at| db.slot_of(args.at(at)));
@@ -56,6 +60,17 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let split = SplitRequest { head: command.head, args: command.args.as_args() };
         check_slot(shared, &split).await?;
+        let bytes: usize = split.args.iter().map(<[u8]>::len).sum();
+        if split.keys() <= ATOMIC_KEYS_MAX && bytes <= ATOMIC_BYTES_MAX {
+            let buffered_max = shared.node.clients.buffer_bytes_max() / BUFFERED_REPLY_SHARE;
+            let reply_bytes_max = ATOMIC_BYTES_MAX.min(buffered_max) as u64;
+            match split::run_parts(shared, &split, &command.report, reply_bytes_max).await {
+                Err(error) if is_too_large(&error) => {}
+                merged => {
+                    return merged.map(|it| it.write(&mut Reply::new(out, split.head.version)));
+                }
+            }
+        }
         match command.head.spec.run {
             Run::Split { merge: MergePolicy::Values, .. } => {
                 read(shared, split, command, out).await
@@ -63,6 +78,23 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             _ => write(shared, split, command, out).await,
         }
     });
+}
+
+fn is_too_large(error: &Error) -> bool {
+    [reply_too_large(), load_too_large()].contains(error)
+        || matches!(StepRefusal::of(error), Some(StepRefusal::TooLarge(_)))
+}
+
+/// Runs a command for a range of its keys.
+async fn run_chunk(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    chunk: Range<usize>,
+    command: &BarrierCommand,
+) -> Result<MergedReply, Error> {
+    let args = split.part(&chunk.collect::<Vec<_>>());
+    let chunk = SplitRequest { head: split.head, args: args.as_args() };
+    split::run_parts(shared, &chunk, &command.report, u64::MAX).await
 }
 
 /// Runs a large command that has one result for all of its keys, such as MSET or DEL, on one chunk of keys after another.
@@ -74,12 +106,21 @@ async fn write(
 ) -> Result<(), Error> {
     let keys = split.keys();
     let mut next = 0;
-    let mut total = MergedReply::new(&split.head.spec.run, 0..0);
+    let mut total = MergedReply::new(&split.head.spec.run, 0);
     let mut pause = TimeSlice::new();
     while next < keys {
         let chunk = chunk_from(next, keys.min(next + KEYS_MAX), |key| split.key_bytes(key));
+        let merged = run_chunk(shared, &split, chunk.clone(), command).await;
+        total.join(&merged.map_err(|error| match next > 0 && split.head.spec.is_write() {
+            // The error alone would say that nothing has changed.
+            true => Error::Indeterminate {
+                reason: format!(
+                    "The command ran for {next} of its {keys} keys; for the others: {error}"
+                ),
+            },
+            false => error,
+        })?);
         next = chunk.end;
-        total.join(&split::run_parts(shared, &split, chunk, &command.report).await?);
         pause.step().await;
     }
     total.write(&mut Reply::new(out, split.head.version));
@@ -108,14 +149,14 @@ async fn read(
         let chunk = chunk_from(next, keys.min(next + keys_max), |key| split.key_bytes(key));
         let count = chunk.len();
         let end = chunk.end;
-        match split::run_parts(shared, &split, chunk, &command.report).await {
+        match run_chunk(shared, &split, chunk, command).await {
             Ok(merged) => {
                 let before = out.len();
                 merged.write_rest(&mut Reply::new(out, version));
                 let bytes_each = (out.len() - before) / count + 1;
                 keys_max = (CHUNK_REPLY_BYTES / bytes_each).clamp(1, KEYS_MAX);
             }
-            Err(error) if count > 1 && [reply_too_large(), load_too_large()].contains(&error) => {
+            Err(error) if count > 1 && is_too_large(&error) => {
                 keys_max = count / 2;
                 continue;
             }

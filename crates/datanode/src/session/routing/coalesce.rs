@@ -332,6 +332,7 @@ impl CoalescedFrame {
                 // The client's node has tracked the keys. The owner needs the id only for writes and scripts.
                 tracker_id: 0,
                 ids: &[],
+                step: &[],
                 duplicates: &duplicates,
             }
             .encode(out);

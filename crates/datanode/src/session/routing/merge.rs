@@ -23,9 +23,6 @@ pub(crate) enum MergedReply {
     Aborted,
     /// The reply is an array with one encoded element for each key.
     Values {
-        /// The index of the key that `elements[0]` belongs to, counted among all keys of the command. It is above 0 if this result
-        /// covers only a later range of the keys.
-        first: usize,
         /// The range of `bytes` that has the element of each key.
         elements: Vec<Range<usize>>,
         /// The elements, in the order in which they have arrived.
@@ -34,8 +31,8 @@ pub(crate) enum MergedReply {
 }
 
 impl MergedReply {
-    /// Creates an empty result for a range of a multi-key command's keys. `run` determines how the partial replies are merged.
-    pub(crate) fn new(run: &Run, keys: Range<usize>) -> Self {
+    /// Creates an empty result for a multi-key command with this many keys. `run` determines how the partial replies are merged.
+    pub(crate) fn new(run: &Run, keys: usize) -> Self {
         match run {
             Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
             Run::Split { merge: MergePolicy::Values, .. } => Self::values(keys),
@@ -51,9 +48,9 @@ impl MergedReply {
         }
     }
 
-    fn values(keys: Range<usize>) -> Self {
-        let bytes = Vec::with_capacity(keys.len().min(RESERVED_ELEMENTS_MAX) * ELEMENT_BYTES);
-        Self::Values { first: keys.start, elements: vec![0..0; keys.len()], bytes }
+    fn values(keys: usize) -> Self {
+        let bytes = Vec::with_capacity(keys.min(RESERVED_ELEMENTS_MAX) * ELEMENT_BYTES);
+        Self::Values { elements: vec![0..0; keys], bytes }
     }
 
     /// Merges one node's reply into the result. `keys` are the indices of the keys that this reply covers. Returns an error if the
@@ -78,12 +75,12 @@ impl MergedReply {
             }
             (Self::Whole(whole), _) => whole.extend_from_slice(reply),
             (Self::Ok, Some((b'+', _))) => {}
-            (Self::Values { first, elements, bytes }, Some((b'*', _))) => {
+            (Self::Values { elements, bytes }, Some((b'*', _))) => {
                 let mut end = 0;
                 for &key in keys {
                     let (element, _) = split_element(&rest[end..]).ok_or_else(unexpected)?;
                     let start = bytes.len() + end;
-                    elements[key - *first] = start..start + element.len();
+                    elements[key] = start..start + element.len();
                     end += element.len();
                 }
                 bytes.extend_from_slice(&rest[..end]);
@@ -192,7 +189,7 @@ mod tests {
 
     #[test]
     fn values_of_the_parts_come_in_the_order_of_the_keys() {
-        let mut merged = MergedReply::values(0..4);
+        let mut merged = MergedReply::values(4);
         merged.add(&[1, 3], b"*2\r\n$2\r\n\r\n\r\n$-1\r\n").expect("two values");
         merged.add(&[0, 2], b"*2\r\n_\r\n$0\r\n\r\n").expect("two values");
         let mut out = BytesMut::new();
@@ -202,7 +199,7 @@ mod tests {
 
     #[test]
     fn values_are_strings_again_and_empty_where_there_is_none() {
-        let mut merged = MergedReply::values(0..4);
+        let mut merged = MergedReply::values(4);
         merged
             .add(&[0, 1, 2, 3], b"*4\r\n$3\r\na\r\n\r\n$-1\r\n_\r\n$0\r\n\r\n")
             .expect("four values");
@@ -220,7 +217,7 @@ mod tests {
         assert!(merged.add(&[0], b":12").is_err());
         assert!(merged.add(&[0], b":41\r\n").is_ok());
         assert!(matches!(merged, MergedReply::Sum(42)));
-        let mut values = MergedReply::values(7..8);
+        let mut values = MergedReply::values(8);
         assert!(values.add(&[7], b"*1\r\n$9\r\nshort\r\n").is_err());
     }
 }

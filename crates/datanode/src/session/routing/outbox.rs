@@ -176,6 +176,7 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
             requests,
             tracker_id: connection.tracker_id.get(),
             ids,
+            step: &[],
             duplicates: &[],
         }
         .encode(out);

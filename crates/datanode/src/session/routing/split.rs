@@ -1,30 +1,33 @@
 //! Runs a command whose keys have several owners. It is split into one part per owner, the parts run concurrently, and their
 //! replies are merged.
 //!
-//! Each owner runs its part atomically. A command whose slots are all on one node is therefore atomic, unless it is so large
-//! that it runs in [chunks](super::chunked).
+//! A write goes to [`commit`] instead. A read of a client sees one moment: each owner checks by its [write stamps](annulet_store::WriteStamps)
+//! that the keys have not changed since before the read began. If they keep changing, the read takes key locks like a write.
 
-mod doubts;
 mod request;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_commands::Run;
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use self::doubts::WriteDoubts;
 pub(crate) use self::request::SplitRequest;
 use super::backpressure::{SendPermit, wait_for_window};
+use super::commit;
 use super::large_reply;
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
+use crate::durability::dedup::SendTime;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
+use crate::exec::call::{needs_commit, outcome_unknown};
 use crate::exec::run;
+use crate::exec::step::{Step, StepRefusal};
 use crate::exec::wait_reason::WaitReason;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
@@ -47,6 +50,9 @@ use crate::util::notify::Signal;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
+
+/// A read takes key locks after this many attempts in which a key has changed.
+const STAMPED_ATTEMPTS_MAX: usize = 2;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished. `progress_ms` is when they last made progress, or 0.
@@ -85,10 +91,8 @@ async fn run(
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
     retry.since_ms = command.waiting_since_ms(*progress_ms);
-    let target = Some(ReplyTarget { index: command.reply_index, has_one_slot: false });
-    let merged =
-        run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, target, Some(permit))
-            .await;
+    let target = ReplyTarget::Client { index: command.reply_index, has_one_slot: false };
+    let merged = run_request(shared, &split, &report, &mut retry, target, Some(permit)).await;
     *progress_ms = retry.since_ms;
     let mut report: CallReport = report.into_inner();
     let mut out = BytesMut::new();
@@ -110,15 +114,16 @@ async fn run(
     shared.answer(command, &report, &out);
 }
 
-/// Runs a multi-key command for a range of its keys, and returns the merged result. Each node that owns some of those keys runs its
-/// part, concurrently with the others. The statistics of the parts are added to `report`.
+/// Runs a multi-key command that is one step of a barrier command, and returns the merged result. The statistics of its parts are added to
+/// `report`. A read fails with [`StepRefusal::TooLarge`] if an owner's reply exceeds `reply_bytes_max`.
 pub(crate) async fn run_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
-    keys: Range<usize>,
     report: &RefCell<CallReport>,
+    reply_bytes_max: u64,
 ) -> Result<MergedReply, Error> {
-    run_parts_until(shared, split, keys, report, &mut Retry::new(&shared.node), None, None).await
+    let target = ReplyTarget::Step { reply_bytes_max };
+    run_request(shared, split, report, &mut Retry::new(&shared.node), target, None).await
 }
 
 /// Runs the parts of a barrier command, such as a transaction, on their owners. If the command `has_one_slot`, it can be
@@ -130,70 +135,124 @@ pub(crate) async fn run_for_barrier(
     has_one_slot: bool,
 ) -> Result<MergedReply, Error> {
     let retry = &mut Retry::new(&shared.node);
-    let target = Some(ReplyTarget { index: command.reply_index, has_one_slot });
-    run_parts_until(shared, split, 0..split.keys(), &command.report, retry, target, None).await
+    let target = ReplyTarget::Client { index: command.reply_index, has_one_slot };
+    run_request(shared, split, &command.report, retry, target, None).await
 }
 
-/// The reply to the client that the parts of a command become. Flow control applies only to such parts.
+/// What the replies to the parts of a command become.
 #[derive(Clone, Copy)]
-struct ReplyTarget {
-    index: ReplyIndex,
-    /// Whether the command is one request on one slot, so that the replicas of that slot can recognize a retry.
-    has_one_slot: bool,
+enum ReplyTarget {
+    /// The reply to the client, to which flow control applies.
+    Client {
+        index: ReplyIndex,
+        /// Whether the command is one request on one slot, so that the replicas of that slot can recognize a retry.
+        has_one_slot: bool,
+    },
+    /// An intermediate result of a barrier command.
+    Step { reply_bytes_max: u64 },
 }
 
-/// Runs a multi-key command for a range of its keys, and tries again for those keys whose parts have not run. A command that is part of
-/// a pipeline has a `permit`.
-async fn run_parts_until(
+impl ReplyTarget {
+    fn index(self) -> Option<ReplyIndex> {
+        if let Self::Client { index, .. } = self { Some(index) } else { None }
+    }
+
+    /// Returns the index by which a retry of the command is deduplicated, if it is.
+    fn deduplicated_index(self) -> Option<ReplyIndex> {
+        if let Self::Client { index, has_one_slot: true } = self { Some(index) } else { None }
+    }
+}
+
+/// Runs a multi-key command in the way that keeps it atomic. A command that is part of a pipeline has a `permit`.
+async fn run_request(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
-    keys: Range<usize>,
     report: &RefCell<CallReport>,
     retry: &mut Retry<'_>,
-    target: Option<ReplyTarget>,
+    target: ReplyTarget,
     mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
-    let mut doubts = WriteDoubts::new(shared, split.head.spec, target);
-    let merged = MergedReply::new(&split.head.spec.run, keys.clone());
-    let parts = Rc::new(SplitParts::new(merged));
+    if needs_commit(split.head.spec) && target.deduplicated_index().is_none() {
+        drop(permit);
+        return Box::pin(commit::run(shared, split, report, retry, target.index())).await;
+    }
+    for _ in 0..STAMPED_ATTEMPTS_MAX {
+        match run_at_owners(shared, split, report, retry, target, permit.take()).await {
+            Err(error) if StepRefusal::of(&error) == Some(StepRefusal::Changed) => {
+                stats::add(&shared.node.slots.transactions.repeated_reads, 1)
+            }
+            outcome => return outcome,
+        }
+    }
+    Box::pin(commit::read(shared, split, report, retry, target.index())).await
+}
+
+/// Sends each owner its part of a command, and tries again until all parts have run.
+///
+/// # Errors
+/// A read of a client fails with [`StepRefusal::Changed`] if its parts may not have seen the same moment.
+async fn run_at_owners(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    report: &RefCell<CallReport>,
+    retry: &mut Retry<'_>,
+    target: ReplyTarget,
+    mut permit: Option<SendPermit<'_>>,
+) -> Result<MergedReply, Error> {
+    let spec = split.head.spec;
+    let keys = split.keys();
+    let deduplicated = target.deduplicated_index();
+    let is_snapshot = split.is_client_read();
+    let parts = Rc::new(SplitParts::new(MergedReply::new(&spec.run, keys)));
     let _interest = Interest(&parts);
-    let mut todo: Vec<usize> = keys.clone().collect();
+    let mut todo: Vec<usize> = (0..keys).collect();
     // The memory of the large replies that wait for other parts.
     let mut charges = Vec::<ReplyCharge>::new();
     // Whether other commands may wait for those charges, and whether other fetches may.
     let mut delays_commands = false;
     let mut has_room = false;
     loop {
-        // A write that has begun is completed at once. So is a command that has room for which others may wait.
-        let is_urgent =
-            has_room || delays_commands || split.head.spec.is_write() && todo.len() < keys.len();
-        let (window_bytes, priority) = window_of_parts(shared, target, todo.len(), is_urgent);
-        let mut next_keys = doubts.next_keys(&mut todo);
-        let owners = sort_by_owner(shared, &mut next_keys, |key| split.slot(key));
-        let ids = doubts.begin_attempt(&next_keys, &owners)?;
-        let local = send_parts(
-            shared,
-            split,
-            &parts,
-            (next_keys, owners),
-            retry.deadline(),
-            &ids,
-            (window_bytes, priority),
-        );
-        if let Some((part, args)) = local {
-            let dedup = doubts.local_retry().map(Box::new);
-            run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());
-            let call = OwnedCall { dedup, priority, ..OwnedCall::new(split.head, args) };
+        // A command that has room for which others may wait is completed at once.
+        let (window_bytes, priority) =
+            window_of_parts(shared, target, todo.len(), has_room || delays_commands);
+        let owners = sort_by_owner(shared, &mut todo, |key| split.slot(key));
+        let sent = shared.send_time();
+        let ids = deduplicated.map(|index| shared.encode_ids(sent, std::iter::once(index)));
+        let checks_stamps = is_snapshot && owners.len() > 1 && !mutant::is(Mutant::M103);
+        let reply_bytes_max = match target {
+            ReplyTarget::Step { reply_bytes_max } => reply_bytes_max,
+            ReplyTarget::Client { .. } => u64::MAX,
+        };
+        let step = |tick: &dyn Fn() -> u64| {
+            let since = if checks_stamps { tick() } else { u64::MAX };
+            (checks_stamps || reply_bytes_max < u64::MAX)
+                .then_some(Step::Read { since, reply_bytes_max })
+        };
+        // Like the ticks of the links, this one is from before any part runs.
+        let local_step = step(&|| shared.node.slots.keyspace().stamps().advance());
+        let frame = PartFrame {
+            deadline: retry.deadline(),
+            ids: ids.as_deref().unwrap_or_default(),
+            step: &|link| step(&|| link.tick.get()),
+            window_bytes,
+            priority,
+        };
+        if let Some((part, args)) =
+            send_parts(shared, split, &parts, (std::mem::take(&mut todo), owners), &frame)
+        {
+            let dedup = deduplicated.and_then(|index| shared.local_retry(index)).map(Box::new);
+            run::prefetch_keys(&shared.node, spec, split.head.db, args.as_args());
+            let step = local_step.map(Box::new);
+            let call = OwnedCall { dedup, step, priority, ..OwnedCall::new(split.head, args) };
             match run_local(shared, call).await {
                 Ok(done) => {
                     parts.add_reply(part, &done.reply, done.report);
                     if done.reply.len() > window_bytes as usize {
                         delays_commands |= matches!(priority, ReplyPriority::Next(_));
-                        let bytes = done.reply.len();
                         charges.push(shared.node.clients.charge(
                             ReplyPlace::Parked,
                             priority,
-                            bytes,
+                            done.reply.len(),
                         ));
                     }
                 }
@@ -201,99 +260,107 @@ async fn run_parts_until(
             }
         }
         while let Some(answer) = parts.next_parked().await {
-            let Some(target) = target else { continue };
+            let Some(index) = target.index() else { continue };
             // An earlier command may need this permit.
             drop(permit.take());
             // A command that has room does not wait for more, because it could wait for itself.
             charges.extend(match has_room {
                 true => Some(shared.node.clients.charge(
                     ReplyPlace::Arriving,
-                    shared.priority(target.index),
+                    shared.priority(index),
                     answer.bytes,
                 )),
-                false => large_reply::take_room(shared, target.index, answer.bytes).await,
+                false => large_reply::take_room(shared, index, answer.bytes).await,
             });
             has_room = true;
         }
-
-        report.borrow_mut().merge(std::mem::take(&mut parts.state.borrow_mut().report));
-        let Failures { refusal, obstacle } =
-            take_failures(split, &mut parts.state.borrow_mut(), &mut doubts, &mut todo)?;
-        if obstacle.is_none() {
-            // Every owner has answered. That is progress, even if an answer is an error.
+        let failure = take_failures(
+            shared,
+            split,
+            &mut parts.state.borrow_mut(),
+            deduplicated.zip(Some(sent)),
+            &mut todo,
+        );
+        let Some((slot, wait_reason)) = failure.inspect_err(|_| retry.renew())? else {
+            let mut state = parts.state.borrow_mut();
+            report.borrow_mut().merge(std::mem::take(&mut state.report));
+            // Every owner has answered, which is progress.
             retry.renew();
-        } else if doubts.is_in_doubt() {
+            return Ok(std::mem::replace(&mut state.merged, MergedReply::Ok));
+        };
+        if deduplicated.is_some_and(|index| shared.local_retry(index).is_some()) {
             // The owner may have worked on the write for long, and the retry needs time too.
             retry.since_ms = retry.since_ms.max(parts.progress_ms.get());
         }
         todo.sort_unstable();
-        let outcome = match (refusal, obstacle) {
-            (Some(error), _) => Err(error),
-            (None, Some((slot, wait_reason))) => {
-                // The command may wait for room until an earlier one, which needs this permit, has its reply.
-                drop(permit.take());
-                retry.wait(slot, &wait_reason).await
-            }
-            (None, None) if !todo.is_empty() => Ok(()),
-            (None, None) => break,
-        };
-        outcome.map_err(|error| {
-            doubts.error().unwrap_or_else(|| split.failure(keys.end - todo.len(), error))
-        })?;
+        if is_snapshot {
+            // The parts that have run have seen an earlier moment than the others will.
+            let mut state = parts.state.borrow_mut();
+            (state.merged, state.report) =
+                (MergedReply::new(&spec.run, keys), CallReport::default());
+            todo = (0..keys).collect();
+            charges.truncate(usize::from(has_room || delays_commands));
+        }
+        // The command may wait for room until an earlier one, which needs this permit, has its reply.
+        drop(permit.take());
+        retry.wait(slot, &wait_reason).await?;
     }
-    Ok(std::mem::replace(&mut parts.state.borrow_mut().merged, MergedReply::Ok))
 }
 
 /// Returns the window and the priority of each part of a command that has `keys` keys left.
 fn window_of_parts(
     shared: &ConnectionState,
-    target: Option<ReplyTarget>,
+    target: ReplyTarget,
     keys: usize,
     is_urgent: bool,
 ) -> (u32, ReplyPriority) {
-    let Some(target) = target else { return (UNLIMITED_WINDOW, ReplyPriority::Urgent) };
+    let Some(index) = target.index() else { return (UNLIMITED_WINDOW, ReplyPriority::Urgent) };
     let owners = shared.node.topology.view().members().len().min(keys);
     shared.update_window();
-    let priority = if is_urgent { ReplyPriority::Urgent } else { shared.priority(target.index) };
+    let priority = if is_urgent { ReplyPriority::Urgent } else { shared.priority(index) };
     (shared.frame_window(owners * shared.waiting()), priority)
 }
 
-/// Why some parts of one attempt have no reply.
-#[derive(Default)]
-struct Failures {
-    /// The error reply of an owner, such as `-OOM`.
-    refusal: Option<Error>,
-    /// The slot of a key that is left, and why its part has not run.
-    obstacle: Option<(Slot, WaitReason)>,
-}
-
-/// Takes the failures of an attempt, and adds their keys to `todo`.
+/// Takes the failures of an attempt, and adds their keys to `todo`. Returns the slot of one of those keys, and why its part has not run.
+/// If the command is `deduplicated`, that has its index and when the attempt was sent.
 ///
 /// # Errors
-/// Fails if a write may have run, and cannot be retried.
+/// The error reply of an owner, such as `-OOM`. Also fails if a write may have run, and cannot be retried.
 fn take_failures(
+    shared: &ConnectionState,
     split: &SplitRequest<'_>,
     state: &mut PartsState,
-    doubts: &mut WriteDoubts<'_>,
+    deduplicated: Option<(ReplyIndex, SendTime)>,
     todo: &mut Vec<usize>,
-) -> Result<Failures, Error> {
-    let mut all = Failures::default();
+) -> Result<Option<(Slot, WaitReason)>, Error> {
+    let spec = split.head.spec;
+    let (mut obstacle, mut changed) = (None, None);
     for (part, failure) in std::mem::take(&mut state.failures) {
-        let (owner, range) = &state.owners[part];
-        let keys = &state.keys[range.clone()];
-        let slot = split.slot(keys[0]);
+        let keys = &state.keys[state.owners[part].1.clone()];
         todo.extend(keys);
-        match failure {
-            PartFailure::Refused(error) => _ = all.refusal.get_or_insert(error),
-            PartFailure::NotRun(wait_reason) => all.obstacle = Some((slot, wait_reason)),
-            PartFailure::Unknown { reason, may_fail_over } => {
-                doubts.note_lost(owner, keys, &reason, may_fail_over)?;
-                all.obstacle = Some((slot, WaitReason::Unreachable(reason)));
+        let wait_reason = match failure {
+            PartFailure::Refused(error)
+                if StepRefusal::of(&error) == Some(StepRefusal::Changed) =>
+            {
+                changed = Some(error);
+                continue;
             }
-        }
+            PartFailure::Refused(error) => return Err(error),
+            PartFailure::NotRun(wait_reason) => wait_reason,
+            PartFailure::Unknown { reason, .. } if !spec.is_write() => {
+                WaitReason::Unreachable(reason)
+            }
+            PartFailure::Unknown { reason, may_fail_over } => {
+                let Some((index, sent)) = deduplicated.filter(|_| may_fail_over) else {
+                    return Err(outcome_unknown(&shared.node.network, spec, &reason));
+                };
+                shared.note_in_doubt(index, spec, sent, &reason);
+                WaitReason::Unreachable(reason)
+            }
+        };
+        obstacle = Some((split.slot(keys[0]), wait_reason));
     }
-    doubts.end_attempt(todo);
-    Ok(all)
+    changed.filter(|_| obstacle.is_none()).map_or(Ok(obstacle), Err)
 }
 
 /// The parts of one multi-key command, with the replies that have arrived. The links to the owners hand their responses to it, and it
@@ -302,7 +369,7 @@ struct SplitParts {
     state: RefCell<PartsState>,
     /// Raised when each part of the current attempt has an outcome, and when the reply to a part is parked.
     finished: Signal,
-    /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
+    /// True once `run_at_owners` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
     /// Whether the parts of the current attempt are sent again as soon as their link falls silent.
     is_repeatable: Cell<bool>,
@@ -343,19 +410,27 @@ impl Drop for Interest<'_> {
     }
 }
 
+/// What the frames of one attempt have besides their commands.
+struct PartFrame<'a> {
+    deadline: u64,
+    /// The encoded request id, which keeps a retry from running twice. It is empty for a command on several slots.
+    ids: &'a [u8],
+    /// Returns the step for the part that goes over a link.
+    step: &'a dyn Fn(&PeerLink) -> Option<Step>,
+    window_bytes: u32,
+    priority: ReplyPriority,
+}
+
 /// Begins an attempt to run a multi-key command for the keys in `todo`, which are sorted by their `owners`, and sends each other owner its
 /// part. Returns the part that this node has to run, with its arguments.
-///
-/// `ids` is the encoded request id, which keeps a retry from running twice. It is empty for a read of several slots.
 fn send_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     parts: &Rc<SplitParts>,
     (todo, owners): (Vec<usize>, Vec<(SlotOwner, Range<usize>)>),
-    deadline: u64,
-    ids: &[u8],
-    (window_bytes, priority): (u32, ReplyPriority),
+    frame: &PartFrame<'_>,
 ) -> Option<(usize, OwnedArgs)> {
+    let PartFrame { deadline, ids, window_bytes, priority, .. } = *frame;
     parts.is_repeatable.set(shared.retries_writes_on_silence() || !split.head.spec.is_write());
     let mut state = parts.state.borrow_mut();
     debug_assert_eq!(state.unfinished, 0, "a part of the previous attempt may still be answered");
@@ -383,9 +458,12 @@ fn send_parts(
                 let handler = Rc::clone(parts) as Rc<dyn ResponseHandler>;
                 let sent = route.owner.ask((handler, part), now_ms, deadline, |id, out| {
                     let budget_ms = deadline.saturating_sub(now_ms);
+                    let step =
+                        &(frame.step)(&route.owner).map(|it| it.encode()).unwrap_or_default();
                     let frame = single_command(shared, route, split.head, &request, ids);
                     ForwardRequest {
                         id,
+                        step,
                         budget_ms,
                         window_bytes,
                         priority: (priority, 0),
@@ -564,6 +642,7 @@ fn single_command<'a>(
         topology: route.topology,
         count: 1,
         ids,
+        step: &[],
         requests: request,
         tracker_id: shared.tracker_id.get(),
         duplicates: &[],

@@ -49,6 +49,7 @@ pub(crate) fn run_or_queue(
             now: UnixMillis(request.now_micros / 1000),
             is_blocked: false,
             dedup: None,
+            step: None,
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
             priority: ReplyPriority::Next(connection.shared.reply_class()),

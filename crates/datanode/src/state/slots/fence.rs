@@ -38,6 +38,11 @@ impl OwnershipFence {
         self.owned_since[slot.index()].fetch_max(version, Relaxed);
     }
 
+    /// Returns the topology version in which this node has last become the owner of a slot. The answer is final only while the slot is locked.
+    pub(crate) fn owned_since(&self, slot: Slot) -> u64 {
+        self.owned_since[slot.index()].load(Relaxed)
+    }
+
     /// Returns whether any slot [rejects](Self::rejects) a request that was routed by topology version `routed_by`.
     #[inline]
     pub(crate) fn may_reject(&self, routed_by: u64) -> bool {

@@ -44,11 +44,13 @@ pub(crate) enum CauseKind {
     NearCache,
     /// CLIENT PAUSE held the request back.
     ClientPause,
+    /// A transaction across slots had locked the key.
+    KeyLock,
 }
 
 impl CauseKind {
     /// Each kind with its name in INFO, the metrics and the protocol, and with its event in LATENCY.
-    const NAMES: [(Self, &str, &str); 10] = [
+    const NAMES: [(Self, &str, &str); 11] = [
         (Self::Execution, "execution", "wait-execution"),
         (Self::Node, "node", "wait-node"),
         (Self::Replica, "replica", "wait-replica"),
@@ -59,6 +61,7 @@ impl CauseKind {
         (Self::Subscribers, "subscribers", "wait-subscribers"),
         (Self::NearCache, "near_cache", "wait-near-cache"),
         (Self::ClientPause, "client_pause", "wait-client-pause"),
+        (Self::KeyLock, "key_lock", "wait-key-lock"),
     ];
 
     /// Returns the kind with this [name](Self::name).

@@ -7,6 +7,7 @@ use annulet_cluster::message::{DiskSpace, Load, ToNameNode};
 use annulet_cluster::node_lease::peer_renewal_delay_ms;
 use annulet_net::clock;
 use annulet_ring::NodeRef;
+use annulet_ring::Slot;
 
 use crate::durability::log_queue::LogQueue;
 use crate::memory::{self, database_sizes};
@@ -126,7 +127,7 @@ fn load(node: &Node, command_rate: u64, is_reconnecting: bool) -> Load {
         is_full: database_sizes::is_full(&node.memory, &databases),
         databases,
         sharding_refusals: node.stats.sharding_refusals.recent(clock::boot_millis()),
-        split_transactions: stats::get(&node.stats.split_transactions),
+        silent_anchor: node.slots.transactions.silent_anchor.lock().map(Slot::get),
         oom_errors: node.stats.refusals.recent("OOM", clock::boot_millis()),
         is_reconnecting,
         protection: node.durability.protection.report(),

@@ -304,6 +304,12 @@ impl<'a> BatchExport<'a> {
                         == ExportProgress::More;
                     spilled.append_to(out)?;
                 }
+                if self.kind != MigrationKind::Switchover {
+                    if exported.kept_copy.is_some() {
+                        Effect::Close { id: None }.encode(out);
+                    }
+                    entries.export_ledger(out);
+                }
                 Ok::<(), ExportError>(())
             })?;
             entries.complete_export();

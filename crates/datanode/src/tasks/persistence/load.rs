@@ -104,7 +104,9 @@ fn read(node: &Arc<Node>, persistence: &Persistence) -> Result<LogEnd, Persisten
                 (slots, keys) = (slots + 1, keys + guard.entries().total_len());
             }
             // An import that had not ended.
-            None if !guard.entries().is_empty() => drop(assignment::detach(node, &mut guard)),
+            None if guard.has_ledger() || !guard.entries().is_empty() => {
+                drop(assignment::detach(node, &mut guard))
+            }
             None => {}
         }
         guard.set_persistent();

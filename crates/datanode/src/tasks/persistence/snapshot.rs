@@ -456,6 +456,7 @@ impl FileWriter<'_> {
         if progress.is_err() {
             return SlotStep::Overflowed;
         }
+        entries.export_ledger(&mut self.effects);
         if let Some(term) = log.term(slot) {
             Record::Term { slot, term, sequence }.encode(&mut self.end_records);
         }

@@ -297,6 +297,7 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
         has_waited: false,
         origin: None,
         dedup: None,
+
         cancellation,
         lease: None,
     };

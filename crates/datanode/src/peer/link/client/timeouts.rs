@@ -23,6 +23,7 @@ impl PeerLink {
             let heard_ms = request.deadline.saturating_sub(request.timeout_ms);
             if heard_ms + interval_ms <= now_ms {
                 request.handler.note_overdue();
+                self.is_overdue.update(|it| it || !request.handler.is_long_poll());
             }
         }
     }

@@ -4,7 +4,7 @@
 //! Every number has 64 bits and is little endian. The `retry` entries are present only if some command of the frame is a retry.
 //!
 //! ```text
-//! ids     = client answered-below topology boot-ms part  index...  [retry...]
+//! ids     = client answered-below topology boot-ms  index...  [retry...]
 //! retry   = topology boot-ms latest-ms    when the first and the latest lost attempt were sent; 0 0 0 if the command is no retry
 //! ```
 
@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::durability::dedup::{DedupRequest, LostAttempts, RequestId, SendTime};
 use crate::util::parse::words;
 
-const HEADER_BYTES: usize = 5 * 8;
+const HEADER_BYTES: usize = 4 * 8;
 
 /// The encoded ids of all commands in one forwarded batch. The owner of a slot recognizes retries by these ids.
 pub(crate) type EncodedIds = SmallVec<u8, 192>;
@@ -25,8 +25,6 @@ pub(crate) struct IdsHeader {
     /// A client's commands are numbered in order. All commands below this number have been answered, so they will never be retried.
     pub(crate) answered_below: u64,
     pub(crate) sent: SendTime,
-    /// See [`RequestId::part`].
-    pub(crate) part: u64,
 }
 
 impl IdsHeader {
@@ -39,8 +37,7 @@ impl IdsHeader {
         indices: impl Iterator<Item = u64>,
         lost: &[Option<LostAttempts>],
     ) -> EncodedIds {
-        let header =
-            [self.client, self.answered_below, self.sent.topology, self.sent.boot_ms, self.part];
+        let header = [self.client, self.answered_below, self.sent.topology, self.sent.boot_ms];
         let retries = lost
             .iter()
             .map(|it| it.unwrap_or_default())
@@ -64,13 +61,13 @@ pub(crate) fn decode_id(
     count: u32,
 ) -> Option<DedupRequest> {
     let (header, rest) = ids.split_at_checked(HEADER_BYTES)?;
-    let [client, answered_below, topology, boot_ms, part] = words(header)?;
+    let [client, answered_below, topology, boot_ms] = words(header)?;
     let (indices, retries) = rest.split_at_checked(8 * count as usize)?;
     let position = position as usize;
     let [index] = words(indices.get(8 * position..8 * position + 8)?)?;
     let retry = retries.get(24 * position..24 * position + 24).and_then(words);
     Some(DedupRequest {
-        id: RequestId { origin, client, index, part },
+        id: RequestId { origin, client, index },
         answered_below,
         sent: SendTime { topology, boot_ms },
         lost: retry.filter(|it| *it != [0; 3]).map(|[topology, boot_ms, latest_ms]| LostAttempts {

@@ -5,8 +5,8 @@
 //! the diagram gives their sizes in bytes.
 //!
 //! ```text
-//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 window:4 priority:1 index:1 id:8 topology:8 tracker:8   requests   ids   duplicates
-//! RES count:2 id:8   cell:4 for each command   replies
+//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 window:4 priority:1 index:1 id:8 topology:8 tracker:8   requests   ids or step   duplicates
+//! RES count:2 id:8 tick:8   cell:4 for each command   replies
 //! ```
 
 use annulet_resp::Version;
@@ -20,9 +20,12 @@ use crate::state::stall::Stall;
 use crate::state::stats::CallReport;
 
 const REQUEST_HEADER_BYTES: usize = 47;
-const RESPONSE_HEADER_BYTES: usize = 13;
+const RESPONSE_HEADER_BYTES: usize = 21;
 /// This bit of the field `resp` is set if the frame ends with [`ForwardRequest::duplicates`].
 const HAS_DUPLICATES: u8 = 0x80;
+
+/// This bit of the field `resp` is set if the frame has a [`ForwardRequest::step`] in place of its ids.
+const HAS_STEP: u8 = 0x40;
 
 /// Returns whether `input` begins with a frame that has a binary header. Such a frame must not be given to the RESP parser.
 #[inline]
@@ -77,6 +80,8 @@ pub(crate) struct ForwardRequest<'a> {
     /// The encoded [ids](dedup) of the commands. The owner uses them to recognize retries of commands that have
     /// already run. Empty if the commands will not be retried.
     pub(crate) ids: &'a [u8],
+    /// The encoded [step](crate::exec::step::Step) as which the commands run, or nothing. A frame with a step has no ids.
+    pub(crate) step: &'a [u8],
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     pub(crate) tracker_id: u64,
     /// In a frame of coalesced reads, each read has the number of identical requests that were not sent, in little endian. In other
@@ -93,11 +98,17 @@ impl<'a> ForwardRequest<'a> {
         let mut fields = &mut header[..];
         fields.put_slice(b"FWD");
         let version = if self.version == Version::Resp3 { 3 } else { 2 };
+        debug_assert!(self.ids.is_empty() || self.step.is_empty());
+        let (version, trailer) = if self.step.is_empty() {
+            (version, self.ids)
+        } else {
+            (version | HAS_STEP, self.step)
+        };
         fields.put_u8(if self.duplicates.is_empty() { version } else { version | HAS_DUPLICATES });
         fields.put_u8(self.db.code());
         // The limits on the number of commands and on the size of a request keep these three within their fields.
         fields.put_u16_le(self.count as u16);
-        fields.put_u16_le(self.ids.len() as u16);
+        fields.put_u16_le(trailer.len() as u16);
         fields.put_u32_le(self.requests.len() as u32);
         fields.put_u32_le(u32::try_from(self.budget_ms).unwrap_or(u32::MAX));
         fields.put_u32_le(self.window_bytes);
@@ -107,8 +118,8 @@ impl<'a> ForwardRequest<'a> {
         fields.put_u64_le(self.tracker_id);
         out.extend_from_slice(&header);
         out.extend_from_slice(self.requests);
-        if !self.ids.is_empty() {
-            out.extend_from_slice(self.ids);
+        if !trailer.is_empty() {
+            out.extend_from_slice(trailer);
         }
         if !self.duplicates.is_empty() {
             debug_assert_eq!(self.duplicates.len(), self.count as usize);
@@ -124,7 +135,7 @@ impl<'a> ForwardRequest<'a> {
         };
         let Some(mut fields) = header.strip_prefix(b"FWD") else { return Decoded::Malformed };
         let resp = fields.get_u8();
-        let version = match resp & !HAS_DUPLICATES {
+        let version = match resp & !(HAS_DUPLICATES | HAS_STEP) {
             2 => Version::Resp2,
             3 => Version::Resp3,
             _ => return Decoded::Malformed,
@@ -142,7 +153,9 @@ impl<'a> ForwardRequest<'a> {
             return Decoded::Incomplete { missing_bytes: body_bytes - body.len() };
         };
         let (requests, rest) = body.split_at(requests_bytes);
-        let (ids, duplicates) = rest.split_at(ids_bytes);
+        let (trailer, duplicates) = rest.split_at(ids_bytes);
+        let (ids, step) =
+            if resp & HAS_STEP == 0 { (trailer, &[][..]) } else { (&[][..], trailer) };
         let frame = Self {
             budget_ms: fields.get_u32_le().into(),
             window_bytes: fields.get_u32_le(),
@@ -158,6 +171,7 @@ impl<'a> ForwardRequest<'a> {
             count: count.into(),
             requests,
             ids,
+            step,
             duplicates: duplicates.as_chunks().0,
         };
         Decoded::Frame { frame, length: REQUEST_HEADER_BYTES + body_bytes }
@@ -237,6 +251,12 @@ impl ResultWriter {
         Self { table }
     }
 
+    /// Records the node's [tick](annulet_store::WriteStamps::tick). An answer without this call has the tick 0.
+    #[inline]
+    pub(crate) fn set_tick(&self, out: &mut BytesMut, tick: u64) {
+        out[self.table - 8..self.table].copy_from_slice(&tick.to_le_bytes());
+    }
+
     /// Records that the command at `index` has run, and appends its `report` if there is one. Its reply must be in
     /// `out[start..]`.
     #[inline]
@@ -293,6 +313,8 @@ impl ResultWriter {
 pub(crate) struct ForwardResponse<'a> {
     /// The id of the request that this message answers.
     pub(crate) id: u64,
+    /// A value that the other node's [tick](annulet_store::WriteStamps::tick) has reached.
+    pub(crate) tick: u64,
     /// One cell for each command, with its outcome.
     table: &'a [u8],
     /// The replies of the commands that have run, one after the other.
@@ -316,7 +338,7 @@ impl<'a> ForwardResponse<'a> {
         let Some(replies) = rest.get(..replies_bytes) else {
             return Decoded::Incomplete { missing_bytes: replies_bytes - rest.len() };
         };
-        let frame = Self { id: fields.get_u64_le(), table, replies };
+        let frame = Self { id: fields.get_u64_le(), tick: fields.get_u64_le(), table, replies };
         Decoded::Frame { frame, length: RESPONSE_HEADER_BYTES + table_bytes + replies_bytes }
     }
 

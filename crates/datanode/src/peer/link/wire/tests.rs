@@ -133,6 +133,7 @@ fn forward_request() -> (ForwardRequest<'static>, BytesMut) {
         topology: 7,
         count: 1,
         requests: b"*1\r\n$4\r\nPING\r\n",
+        step: &[],
         duplicates: &[[3, 1]],
     };
     let mut out = BytesMut::new();
@@ -170,15 +171,13 @@ fn a_frame_with_a_wrong_field_is_refused() {
 fn the_ids_of_forwarded_commands_tell_retries_from_first_attempts() {
     let sent = SendTime { topology: 3, boot_ms: 4 };
     let lost = Some(LostAttempts { first: SendTime { topology: 7, boot_ms: 8 }, latest_ms: 9 });
-    let header = IdsHeader { client: 1, answered_below: 2, sent, part: 0 };
+    let header = IdsHeader { client: 1, answered_below: 2, sent };
     let ids = header.encode([5, 6].into_iter(), &[None, lost]);
     assert_recorded("ids of FWD", &ids);
     assert_eq!(decode_id(&ids, 9, 0, 2).expect("an id").lost, None);
     let retry = decode_id(&ids, 9, 1, 2).expect("an id");
-    assert_eq!(retry.id, RequestId { origin: 9, client: 1, index: 6, part: 0 });
+    assert_eq!(retry.id, RequestId { origin: 9, client: 1, index: 6 });
     assert_eq!((retry.answered_below, retry.sent, retry.lost), (2, sent, lost));
-    let part = IdsHeader { part: 3, ..header }.encode([5].into_iter(), &[]);
-    assert_eq!(decode_id(&part, 9, 0, 1).expect("an id").id.part, 3);
     retry.encode_record(Some(b":1\r\n"), |parts| assert_recorded("annotation", &parts.concat()));
 }
 

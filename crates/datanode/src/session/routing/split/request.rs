@@ -1,7 +1,8 @@
 //! A request with several keys, and the smaller requests into which it can be split.
 
 use annulet_commands::Keys;
-use annulet_resp::{Args, Error, OwnedArgs};
+use annulet_commands::{READ_PARTS, TABLE, number};
+use annulet_resp::{Args, OwnedArgs};
 use annulet_ring::Slot;
 
 use crate::exec::call::RequestHead;
@@ -13,31 +14,27 @@ pub(crate) struct SplitRequest<'a> {
 }
 
 impl SplitRequest<'_> {
-    /// Returns the error for a multi-key command that has succeeded for `ran` keys and failed with `error` for the others. A partly
-    /// applied write gets `-INDETERMINATE`, because `error` alone would suggest that nothing was changed.
-    pub(super) fn failure(&self, ran: usize, error: Error) -> Error {
-        if ran == 0 || !self.head.spec.is_write() {
-            return error;
-        }
-        let keys = self.keys();
-        let reason =
-            format!("The command ran for {ran} of its {keys} keys; for the others: {error}");
-        Error::Indeterminate { reason }
-    }
-
     /// Returns the arguments of a smaller request: the command's name and only the keys with the given indices. For a command such as
     /// MSET, each key is followed by its value.
     pub(crate) fn part(&self, keys: &[usize]) -> OwnedArgs {
         self.part_args(keys).collect()
     }
 
-    pub(super) fn part_args(&self, keys: &[usize]) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
+    pub(crate) fn part_args(&self, keys: &[usize]) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         let (first, step) = key_layout(self.head.spec.keys);
         (0..1 + keys.len() * step).map(move |at| match at.checked_sub(1) {
             None => self.args.name(),
             Some(at) if step == 1 => self.args.at(first + keys[at]),
             Some(at) => self.args.at(first + keys[at / step] * step + at % step),
         })
+    }
+
+    /// Returns whether the request is a client's read, such as MGET or a MULTI of reads. The internal reads of a command such as
+    /// SUNION are not.
+    pub(super) fn is_client_read(&self) -> bool {
+        let spec = self.head.spec;
+        std::ptr::eq(spec, &READ_PARTS)
+            || !spec.is_write() && std::ptr::eq(spec, TABLE[number(spec)])
     }
 
     /// Returns the number of keys in the request.

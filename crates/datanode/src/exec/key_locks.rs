@@ -1,0 +1,122 @@
+//! The part of admission that concerns transactions across slots: makes commands and steps wait for the keys that intents have locked.
+
+use annulet_cluster::mutant::{self, Mutant};
+use annulet_cluster::transaction::{AnchorView, LockRequester, LockRival, LockVerdict};
+use annulet_commands::{CommandTable, Flags, UNWATCH_KEYS, visit_keys};
+use annulet_store::{CommitAttempt, KeyLock, KeyLocks};
+
+use super::call::{Call, NotRun};
+use super::step::{FinishAction, Step, StepRefusal, arrival_at};
+use crate::node::Node;
+use crate::state::slots::SlotLock;
+use crate::state::stall::Stall;
+
+/// Why the key locks or the anchor do not admit a call.
+pub(super) enum LockRefusal {
+    NotRun(NotRun),
+    Step(StepRefusal),
+}
+
+/// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it has to wait. Returns the locks that
+/// it needs in each slot.
+#[inline(never)]
+pub(super) fn check(
+    node: &Node,
+    call: &Call<'_>,
+    guards: &mut [SlotLock<'_>],
+) -> Result<Vec<KeyLocks>, LockRefusal> {
+    let (requester, arrival) = match call.step {
+        Some(Step::Finish { action: FinishAction::Ask, attempt, .. })
+            if !anchor_view(node, attempt).may_answer() =>
+        {
+            return Err(LockRefusal::NotRun(NotRun::NotOwner));
+        }
+        Some(Step::Finish { .. }) => return Ok(Vec::new()),
+        Some(Step::Decide { attempt, .. })
+            if !anchor_view(node, attempt).may_decide() && !mutant::is(Mutant::M101) =>
+        {
+            return Err(LockRefusal::Step(StepRefusal::Denied));
+        }
+        Some(Step::Prepare { attempt, .. } | Step::Decide { attempt, .. }) => {
+            (LockRequester::Holder, attempt.arrival)
+        }
+        Some(Step::Await { arrival }) => (LockRequester::Waiter, *arrival),
+        Some(Step::Read { .. }) | None => {
+            (LockRequester::Command, arrival_at(call.now.0 * 1000, 0))
+        }
+    };
+    let is_command = requester == LockRequester::Command;
+    let takes_locks = matches!(call.step, Some(Step::Prepare { .. }));
+    if !takes_locks && !guards.iter().any(SlotLock::has_ledger)
+        || is_command && mutant::is(Mutant::M100)
+    {
+        return Ok(Vec::new());
+    }
+    let locks = needed_locks(call, guards);
+    let verdict = |guard: &SlotLock<'_>, locks| {
+        let rivals =
+            guard.rivals(locks).map(|(arrival, is_holder)| LockRival { arrival, is_holder });
+        requester.verdict(arrival, rivals)
+    };
+    let mut must_wait = false;
+    for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
+        match verdict(guard, locks) {
+            LockVerdict::Proceed => {}
+            LockVerdict::Die => return Err(LockRefusal::Step(StepRefusal::Conflict(guard.slot()))),
+            LockVerdict::Wait => {
+                // Under the slot's lock, which the end of an intent takes too. So that end sees this place, and wakes the request.
+                guard.entries().join_queue(arrival, is_command, locks);
+                must_wait = true;
+            }
+        }
+    }
+    if must_wait {
+        return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
+    }
+    // AWAIT keeps its place for the attempt that follows it.
+    if requester != LockRequester::Waiter {
+        for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
+            let mut entries = guard.entries();
+            if entries.leave_queue(arrival, is_command, locks) && entries.has_queue() {
+                node.slots.wake_waiting();
+            }
+        }
+    }
+    Ok(locks)
+}
+
+/// Returns what this node knows about an attempt. The answer is final while the anchor is locked, because ASK and a change of the
+/// owner take that lock, and because a topology reaches the slots before it is published.
+fn anchor_view(node: &Node, attempt: &CommitAttempt) -> AnchorView {
+    AnchorView {
+        attempt_version: attempt.topology,
+        known_version: node.topology.view().version(),
+        owned_since: node.slots.fence.owned_since(attempt.anchor),
+        has_denied: node.slots.transactions.has_denied(attempt.id),
+    }
+}
+
+/// Returns the locks that a call needs in each of its slots.
+fn needed_locks(call: &Call<'_>, guards: &[SlotLock<'_>]) -> Vec<KeyLocks> {
+    let mut locks = vec![KeyLocks::new(); guards.len()];
+    let spec = call.spec;
+    // Only keys of sharded databases are ever locked.
+    if call.db.is_unsharded() && !spec.flags.contains(Flags::ALL_DATABASES)
+        || std::ptr::eq(spec, &UNWATCH_KEYS)
+    {
+        return locks;
+    }
+    if spec.is_flush() {
+        locks.iter_mut().for_each(|it| it.push(KeyLock::new(None, true)));
+    }
+    visit_keys(&CommandTable, spec, call.args, |key, may_change, uses_others| {
+        if let Ok(index) = guards.binary_search_by_key(&call.db.slot_of(key), SlotLock::slot) {
+            locks[index].push(KeyLock::new((!uses_others).then_some(key), may_change));
+        }
+    });
+    for locks in locks.iter_mut().filter(|it| it.len() > 1) {
+        locks.sort_unstable();
+        locks.dedup();
+    }
+    locks
+}

@@ -1,0 +1,177 @@
+//! Runs the [steps](Step) of a request with keys in several slots, after admission has checked the [key locks](super::key_locks).
+
+use std::mem::take;
+
+use annulet_commands::{CommandTable, Context, Outcome, Trial, visit_keys};
+use annulet_resp::Reply;
+use annulet_store::varint::{ByteReader, put_bytes};
+use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
+
+use super::call::{Call, is_null};
+use super::invoke::Invocation;
+use super::step::{Decision, FinishAction, Step, StepRefusal};
+use super::supervisor;
+use crate::node::Node;
+use crate::pubsub::broker::{DeliveryScope, Publication};
+
+/// A decision stores a reply of up to this many bytes. If a longer one is lost, the client gets `-INDETERMINATE`.
+const STORED_REPLY_BYTES_MAX: usize = 1024 * 1024;
+
+/// The kinds of messages that an intent can have. The payload of an intent names them by their positions here.
+const SCOPES: [DeliveryScope; 3] =
+    [DeliveryScope::Channel, DeliveryScope::ShardChannel, DeliveryScope::KeyEvent];
+
+/// Runs one step. After an error it has had no effect.
+#[inline(never)]
+pub(super) fn run(
+    invocation: &mut Invocation<'_>,
+    (call, step): (&Call<'_>, &Step),
+    context: &mut Context<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let start = reply.position();
+    // A null reply says that a watched key has changed.
+    let is_aborted = |reply: &Reply<'_>| reply.whole_since(start).is_some_and(is_null);
+    match step {
+        Step::Read { since, reply_bytes_max } => {
+            reply.limit(usize::try_from(*reply_bytes_max).unwrap_or(usize::MAX));
+            match call.spec.runs_other_commands() {
+                true => supervisor::run(invocation, call, context, reply, None)?,
+                false => annulet_commands::run(context, call.spec, call.args, reply)?,
+            }
+            step.check_reply(reply.bytes_since(start))?;
+            // After the read, which stamps the keys that it finds expired.
+            if has_changed(invocation.node, call, context, *since) {
+                return Err(StepRefusal::Changed.into());
+            }
+        }
+        Step::Await { .. } => reply.ok(),
+        Step::Prepare { attempt, .. } => {
+            let mut trial = Trial::default();
+            supervisor::run(invocation, call, context, reply, Some(&mut trial))?;
+            if !is_aborted(reply) {
+                store_intents(invocation, context, *attempt, trial);
+            }
+        }
+        Step::Decide { attempt, participants, .. } => {
+            supervisor::run(invocation, call, context, reply, None)?;
+            let mut slots = context.slots().iter_mut();
+            if let Some(anchor) = slots.find(|it| it.slot() == attempt.anchor && !is_aborted(reply))
+            {
+                let stored =
+                    reply.whole_since(start).filter(|it| it.len() <= STORED_REPLY_BYTES_MAX);
+                anchor.open_ledger_record(LedgerRecord {
+                    attempt: *attempt,
+                    is_slow: false,
+                    locks: KeyLocks::new(),
+                    payload: Decision::encode(participants, stored.unwrap_or_default()),
+                    effects: Vec::new(),
+                });
+            }
+        }
+        Step::Finish { action, attempt, .. } => {
+            finish(invocation, *action, attempt, context, reply)?
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a key of a read may have changed since this node's tick reached `since`.
+fn has_changed(node: &Node, call: &Call<'_>, context: &mut Context<'_>, since: u64) -> bool {
+    let stamps = node.slots.keyspace().stamps();
+    let mut has_changed = false;
+    if context.slots().iter().any(|it| stamps.has_changed(since, it.slot(), None)) {
+        visit_keys(&CommandTable, call.spec, call.args, |key, _, uses_others| {
+            let slot = call.db.slot_of(key);
+            has_changed |= stamps.has_changed(since, slot, (!uses_others).then_some(key));
+        });
+    }
+    has_changed
+}
+
+/// Stores an intent in each slot, with the locks that admission has checked. The first intent keeps all messages, in their order.
+fn store_intents(
+    invocation: &mut Invocation<'_>,
+    context: &mut Context<'_>,
+    attempt: CommitAttempt,
+    trial: Trial,
+) {
+    let deferred = invocation.deferred.get_or_insert_default();
+    let mut messages = take(&mut deferred.messages);
+    deferred.has_published = false;
+    messages.append(&mut invocation.node.pubsub.key_events.messages(trial.events));
+    let mut payload = encode_messages(&messages);
+    let is_slow = invocation.offloaded.is_some();
+    let locks = take(&mut deferred.locks);
+    assert_eq!(locks.len(), trial.effects.len(), "a slot of a transaction has no locks");
+    for ((entries, locks), effects) in context.slots().iter_mut().zip(locks).zip(trial.effects) {
+        let payload = take(&mut payload);
+        entries.open_ledger_record(LedgerRecord { attempt, is_slow, locks, payload, effects });
+    }
+}
+
+fn finish(
+    invocation: &mut Invocation<'_>,
+    action: FinishAction,
+    attempt: &CommitAttempt,
+    context: &mut Context<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let node = invocation.node;
+    match action {
+        FinishAction::Ask => {
+            match context.slots().first().and_then(|it| it.ledger_record(attempt.id)) {
+                Some(decision) => reply.bulk(&decision.payload),
+                None => {
+                    node.slots.transactions.deny(attempt.id);
+                    reply.null();
+                }
+            }
+            return Ok(());
+        }
+        FinishAction::Apply => {
+            for payload in context.apply_intents(attempt.id)? {
+                let deferred = invocation.deferred.get_or_insert_default();
+                for message in decode_messages(&payload) {
+                    deferred.has_published |= message.audience != DeliveryScope::KeyEvent;
+                    deferred.messages.push(message);
+                }
+            }
+        }
+        FinishAction::Release => {
+            for entries in context.slots() {
+                entries.close_ledger_record(attempt.id);
+                entries.leave_queue(attempt.arrival, false, &[]);
+            }
+        }
+    }
+    if context.slots().iter().any(|it| it.has_queue()) {
+        node.slots.wake_waiting();
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// Encodes each message as the position of its kind in [`SCOPES`], its channel and its text. Both have their length in front.
+fn encode_messages(messages: &[Publication]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for Publication { audience, channel, text } in messages {
+        let scope = SCOPES.iter().position(|it| it == audience);
+        out.push(scope.expect("commands publish only to channels") as u8);
+        put_bytes(&mut out, channel);
+        put_bytes(&mut out, text);
+    }
+    out
+}
+
+fn decode_messages(payload: &[u8]) -> impl Iterator<Item = Publication> {
+    let mut reader = ByteReader(payload);
+    std::iter::from_fn(move || {
+        let audience = *SCOPES.get(reader.number()? as usize)?;
+        Some(Publication {
+            audience,
+            channel: reader.bytes()?.into(),
+            text: reader.bytes()?.into(),
+        })
+    })
+}

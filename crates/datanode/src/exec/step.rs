@@ -1,0 +1,245 @@
+//! The steps in which a request with keys in several slots runs, and their encoding. [`annulet_cluster::transaction`] has the rules.
+//!
+//! ```text
+//! read    = 0 since reply-bytes-max
+//! await   = 1 arrival
+//! prepare = 2 attempt reply-bytes-max
+//! decide  = 3 attempt reply-bytes-max slots
+//! finish  = (4 | 5 | 6) attempt slots       ASK, APPLY and RELEASE
+//! ```
+//!
+//! The numbers are LEB128. `slots` is a length in bytes, and two bytes for each slot in ascending order.
+
+use annulet_resp::Error;
+use annulet_ring::Slot;
+use annulet_store::CommitAttempt;
+use annulet_store::varint::{ByteReader, put_number};
+
+/// The first word of the error that stands for a [`StepRefusal`].
+const REFUSAL_CODE: &str = "STEP";
+
+/// What a command does as a part of a request with keys in several slots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Runs a read, unless one of its keys has changed since the owner's tick reached `since`.
+    Read { since: u64, reply_bytes_max: u64 },
+    /// Waits until the command could run as PREPARE, and does not run it.
+    Await { arrival: u64 },
+    /// Runs the command on trial, and stores an intent in each of its slots.
+    Prepare { attempt: CommitAttempt, reply_bytes_max: u64 },
+    /// Runs the command, and stores the decision in the anchor.
+    Decide { attempt: CommitAttempt, reply_bytes_max: u64, participants: Vec<Slot> },
+    /// Works on the records that an attempt has in `slots`. The command is only a placeholder.
+    Finish { action: FinishAction, attempt: CommitAttempt, slots: Vec<Slot> },
+}
+
+/// The steps that nothing may refuse, because they end the locks of an attempt (R35).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FinishAction {
+    Ask = 4,
+    Apply = 5,
+    Release = 6,
+}
+
+/// Why a step has not run, and has had no effect. It travels as an error reply, which no client gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StepRefusal {
+    /// A key of a read has changed.
+    Changed,
+    /// An older request holds or awaits a key in this slot.
+    Conflict(Slot),
+    /// The attempt can no longer be decided.
+    Denied,
+    /// DECIDE has named several slots that have change records.
+    NeedsIntents,
+    /// The reply would have this many bytes, which exceeds the limit of the step.
+    TooLarge(u64),
+}
+
+/// The payload of a decision.
+pub(crate) struct Decision {
+    pub(crate) participants: Vec<Slot>,
+    /// The reply to DECIDE. It is empty if it was too long to store.
+    pub(crate) reply: Vec<u8>,
+}
+
+/// Returns the [arrival](CommitAttempt::arrival) of a request. `number` tells requests of the same microsecond apart.
+pub(crate) fn arrival_at(unix_micros: u64, number: u64) -> u64 {
+    (unix_micros << 10) | (number % 1024)
+}
+
+fn put_slots(out: &mut Vec<u8>, slots: &[Slot]) {
+    put_number(out, 2 * slots.len() as u64);
+    out.extend(slots.iter().flat_map(|slot| slot.get().to_le_bytes()));
+}
+
+fn read_slots(reader: &mut ByteReader<'_>) -> Option<Vec<Slot>> {
+    let (numbers, []) = reader.bytes()?.as_chunks() else { return None };
+    let slots = numbers.iter().map(|it| Slot::new(u16::from_le_bytes(*it)));
+    slots.collect::<Option<Vec<_>>>().filter(|slots| slots.is_sorted_by(|a, b| a < b))
+}
+
+impl Step {
+    /// Returns the slots of a step whose command has no keys.
+    pub(crate) fn slots(&self) -> Option<&[Slot]> {
+        match self {
+            Self::Finish { slots, .. } => Some(slots),
+            Self::Read { .. } | Self::Await { .. } | Self::Prepare { .. } | Self::Decide { .. } => {
+                None
+            }
+        }
+    }
+
+    /// Returns whether the step's transaction may hold locks at other nodes, so that it must not wait for long.
+    pub(crate) fn holds_locks(&self) -> bool {
+        matches!(self, Self::Prepare { .. } | Self::Decide { .. })
+    }
+
+    /// Refuses a reply of `bytes` if it exceeds the limit of the step.
+    pub(super) fn check_reply(&self, bytes: usize) -> Result<(), Error> {
+        match *self {
+            Self::Read { reply_bytes_max, .. }
+            | Self::Prepare { reply_bytes_max, .. }
+            | Self::Decide { reply_bytes_max, .. }
+                if bytes as u64 > reply_bytes_max =>
+            {
+                Err(StepRefusal::TooLarge(bytes as u64).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128);
+        match self {
+            Self::Read { since, reply_bytes_max } => {
+                [0, *since, *reply_bytes_max].into_iter().for_each(|it| put_number(&mut out, it));
+            }
+            Self::Await { arrival } => {
+                [1, *arrival].into_iter().for_each(|it| put_number(&mut out, it));
+            }
+            Self::Prepare { attempt, reply_bytes_max } => {
+                out.push(2);
+                attempt.encode(&mut out);
+                put_number(&mut out, *reply_bytes_max);
+            }
+            Self::Decide { attempt, reply_bytes_max, participants } => {
+                out.push(3);
+                attempt.encode(&mut out);
+                put_number(&mut out, *reply_bytes_max);
+                put_slots(&mut out, participants);
+            }
+            Self::Finish { action, attempt, slots } => {
+                out.push(*action as u8);
+                attempt.encode(&mut out);
+                put_slots(&mut out, slots);
+            }
+        }
+        out
+    }
+
+    /// Returns `None` if the bytes are malformed.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let reader = &mut ByteReader(bytes);
+        let step = match reader.number()? {
+            0 => Self::Read { since: reader.number()?, reply_bytes_max: reader.number()? },
+            1 => Self::Await { arrival: reader.number()? },
+            2 => Self::Prepare {
+                attempt: CommitAttempt::decode(reader)?,
+                reply_bytes_max: reader.number()?,
+            },
+            3 => Self::Decide {
+                attempt: CommitAttempt::decode(reader)?,
+                reply_bytes_max: reader.number()?,
+                participants: read_slots(reader)?,
+            },
+            kind => Self::Finish {
+                action: [FinishAction::Ask, FinishAction::Apply, FinishAction::Release]
+                    .into_iter()
+                    .find(|it| *it as u64 == kind)?,
+                attempt: CommitAttempt::decode(reader)?,
+                slots: read_slots(reader)?,
+            },
+        };
+        reader.0.is_empty().then_some(step)
+    }
+}
+
+impl From<StepRefusal> for Error {
+    fn from(refusal: StepRefusal) -> Self {
+        let (name, number) = match refusal {
+            StepRefusal::Changed => ("changed", 0),
+            StepRefusal::Conflict(slot) => ("conflict", slot.get().into()),
+            StepRefusal::Denied => ("denied", 0),
+            StepRefusal::NeedsIntents => ("intents", 0),
+            StepRefusal::TooLarge(bytes) => ("large", bytes),
+        };
+        Self::Other(format!("{REFUSAL_CODE} {name} {number}"))
+    }
+}
+
+impl StepRefusal {
+    /// Returns the refusal for which an error stands, if any.
+    pub(crate) fn of(error: &Error) -> Option<Self> {
+        let Error::Other(text) = error else { return None };
+        let (name, number) = text.strip_prefix(REFUSAL_CODE)?.trim_start().split_once(' ')?;
+        match name {
+            "changed" => Some(Self::Changed),
+            "conflict" => Slot::new(number.parse().ok()?).map(Self::Conflict),
+            "denied" => Some(Self::Denied),
+            "intents" => Some(Self::NeedsIntents),
+            "large" => number.parse().ok().map(Self::TooLarge),
+            _ => None,
+        }
+    }
+}
+
+impl Decision {
+    pub(super) fn encode(participants: &[Slot], reply: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(3 + 2 * participants.len() + reply.len());
+        put_slots(&mut out, participants);
+        out.extend_from_slice(reply);
+        out
+    }
+
+    /// Returns `None` if the bytes are malformed.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = ByteReader(bytes);
+        Some(Self { participants: read_slots(&mut reader)?, reply: reader.0.to_vec() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_store::TransactionId;
+
+    use super::*;
+
+    #[test]
+    fn steps_and_refusals_are_read_as_they_were_written() {
+        let anchor = Slot::new(7).unwrap();
+        let id = TransactionId { origin: u64::MAX, number: 300 };
+        let attempt =
+            CommitAttempt { id, topology: 9, arrival: 1 << 60, anchor, patience_ms: 1200 };
+        let slots = vec![Slot::FIRST, anchor];
+        for step in [
+            Step::Read { since: 5, reply_bytes_max: u64::MAX },
+            Step::Await { arrival: 1 << 60 },
+            Step::Prepare { attempt, reply_bytes_max: 4096 },
+            Step::Decide { attempt, reply_bytes_max: 1, participants: slots.clone() },
+            Step::Finish { action: FinishAction::Release, attempt, slots },
+        ] {
+            let bytes = step.encode();
+            assert!((0..bytes.len()).all(|end| Step::decode(&bytes[..end]).is_none()));
+            assert_eq!(Step::decode(&bytes), Some(step));
+        }
+        let slots = vec![anchor, anchor];
+        let unordered = Step::Finish { action: FinishAction::Apply, attempt, slots };
+        assert_eq!(Step::decode(&unordered.encode()), None, "a slot would be locked twice");
+        for refusal in
+            [StepRefusal::Changed, StepRefusal::Conflict(anchor), StepRefusal::TooLarge(9)]
+        {
+            assert_eq!(StepRefusal::of(&refusal.into()), Some(refusal));
+        }
+    }
+}

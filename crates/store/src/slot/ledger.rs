@@ -1,0 +1,247 @@
+//! The *ledger* of a slot: the intents and decisions of transactions across slots, and the queue for the keys that the intents lock.
+//!
+//! This is the only place that has key locks. The caller asks for [rivals](SlotGuard::rivals) before a command runs. Inside the store,
+//! eviction, spilling and expiry skip the keys that are [locked](Entries::is_locked).
+//!
+//! Opening and closing a record are writes of the slot, so replicas and the log get them like any other effect. An export does not follow
+//! them. Its reader appends the [open records](Entries::export_ledger) when it has read everything else.
+//!
+//! The queue is only in the owner's memory. It makes waiting fair, and no result depends on it.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_ring::{SLOT_COUNT, Slot};
+use smallvec::SmallVec;
+
+use crate::log::{Effect, KeyLock, KeyLocks, LedgerRecord, TransactionId};
+use crate::primitives::{Db, UnixMillis};
+use crate::slot::{Entries, SlotGuard};
+
+/// The ledger of one slot. A slot has one only while it is not empty.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    records: SmallVec<LedgerRecord, 1>,
+    queue: Vec<QueuePlace>,
+}
+
+/// A request that waits for locked keys.
+struct QueuePlace {
+    arrival: u64,
+    /// Whether the request is a plain command. Such commands share one place for the same keys.
+    is_command: bool,
+    locks: KeyLocks,
+    /// Whether the request has been tried since the last [sweep](Entries::sweep_queue).
+    is_renewed: bool,
+}
+
+/// One bit for each slot that has a ledger. A bit changes only while its slot is locked or checked out.
+#[derive(Debug)]
+pub(crate) struct LedgerIndex(Box<[AtomicU64]>);
+
+impl Default for LedgerIndex {
+    fn default() -> Self {
+        Self((0..SLOT_COUNT.div_ceil(64)).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl LedgerIndex {
+    fn set(&self, slot: Slot, has_ledger: bool) {
+        let (word, bit) = (&self.0[slot.index() / 64], 1 << (slot.index() % 64));
+        if has_ledger {
+            word.fetch_or(bit, Relaxed);
+        } else {
+            word.fetch_and(!bit, Relaxed);
+        }
+    }
+
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
+        let words = self.0.iter().map(|word| word.load(Relaxed)).enumerate();
+        words.filter(|(_, bits)| *bits != 0).flat_map(|(index, bits)| {
+            let numbers = (0..64).filter(move |bit| bits >> bit & 1 == 1);
+            numbers.filter_map(move |bit| Slot::new((index * 64 + bit) as u16))
+        })
+    }
+}
+
+fn conflict(wanted: &[KeyLock], others: &[KeyLock]) -> bool {
+    wanted.iter().any(|lock| lock.conflicts_with(others))
+}
+
+impl<S> SlotGuard<'_, S> {
+    /// Returns the requests that hold or await a lock which conflicts with one of `locks`. Each is given as its arrival, and whether it
+    /// holds the lock.
+    pub fn rivals(&self, locks: &[KeyLock]) -> impl Iterator<Item = (u64, bool)> {
+        self.metadata().ledger().into_iter().flat_map(move |ledger| {
+            let holders = ledger.records.iter().filter(move |it| conflict(locks, &it.locks));
+            let waiters = ledger.queue.iter().filter(move |it| conflict(locks, &it.locks));
+            let holders = holders.map(|it| (it.attempt.arrival, true));
+            holders.chain(waiters.map(|it| (it.arrival, false)))
+        })
+    }
+
+    /// Returns whether the slot has an intent, a decision, or a request in its queue. Returns false while it is checked out.
+    #[inline]
+    pub fn has_ledger(&self) -> bool {
+        self.metadata().ledger().is_some()
+    }
+}
+
+impl Entries<'_> {
+    /// Returns the slot's intents and decisions.
+    pub fn ledger_records(&self) -> &[LedgerRecord] {
+        self.metadata.ledger().map_or(&[], |ledger| &ledger.records)
+    }
+
+    /// Returns the slot's intent or decision for one attempt.
+    pub fn ledger_record(&self, id: TransactionId) -> Option<&LedgerRecord> {
+        self.ledger_records().iter().find(|it| it.attempt.id == id)
+    }
+
+    /// Returns whether an intent keeps a key from being read, or with `to_change` from being changed.
+    #[inline]
+    pub(crate) fn is_locked(&self, db: Db, key: &[u8], to_change: bool) -> bool {
+        self.metadata.ledger().is_some_and(|ledger| {
+            let lock = KeyLock::new(Some(key), to_change);
+            !db.is_unsharded() && ledger.records.iter().any(|it| lock.conflicts_with(&it.locks))
+        })
+    }
+
+    /// Stores an intent or a decision. The caller has made sure that its locks have no rival among the holders.
+    pub fn open_ledger_record(&mut self, record: LedgerRecord) {
+        debug_assert!(record.locks.is_sorted() && !self.metadata.has_undo());
+        debug_assert!(
+            self.ledger_records().iter().all(|it| !conflict(&record.locks, &it.locks)),
+            "two intents hold one key"
+        );
+        self.metadata.sequence += 1;
+        if self.metadata.has_change_records() {
+            self.add_to_record(Effect::Open { record: &record.encode() });
+        }
+        self.insert_record(record);
+    }
+
+    /// Removes the record of an attempt without applying it. Does nothing if the slot has none.
+    pub fn close_ledger_record(&mut self, id: TransactionId) -> Option<LedgerRecord> {
+        let record = self.remove_record(id)?;
+        self.metadata.sequence += 1;
+        self.add_to_record(Effect::Close { id: Some(id) });
+        Some(record)
+    }
+
+    /// Applies the intent of an attempt as ordinary writes, and removes it. Returns its payload, or `None` if the slot has no such intent.
+    /// Waits for the disk if a [spilled value that it needs](Self::spilled_for_effects) is not pinned.
+    ///
+    /// An effect on a spilled value that cannot be read removes that key, because the transaction can no longer fail.
+    pub fn apply_intent(&mut self, id: TransactionId, now: UnixMillis) -> Option<Vec<u8>> {
+        let intent = self.close_ledger_record(id)?;
+        let mut unreadable = Vec::new();
+        for effect in Effect::decode(&intent.effects).flatten() {
+            let identity = effect.identity();
+            if identity.is_some_and(|it| unreadable.contains(&it)) {
+                continue;
+            }
+            if self.load_input(effect).is_ok() {
+                let applied = self.apply_as_write(effect, now);
+                debug_assert!(applied.is_some(), "{effect:?} does not fit its locked key");
+            } else if let Some((db, key)) = identity {
+                self.remove(now, db, key);
+                unreadable.push((db, key));
+            }
+        }
+        Some(intent.payload)
+    }
+
+    /// Appends the effects that create the slot's intents and decisions.
+    pub fn export_ledger(&self, out: &mut Vec<u8>) {
+        for record in self.ledger_records() {
+            Effect::Open { record: &record.encode() }.encode(out);
+        }
+    }
+
+    pub(super) fn insert_record(&mut self, record: LedgerRecord) {
+        self.shared.used.add(record.memory_bytes() as i64);
+        self.ledger_or_new().records.push(record);
+    }
+
+    pub(super) fn remove_record(&mut self, id: TransactionId) -> Option<LedgerRecord> {
+        let records = &mut self.metadata.ledger_mut()?.records;
+        let record = records.remove(records.iter().position(|it| it.attempt.id == id)?);
+        self.shared.used.add(-(record.memory_bytes() as i64));
+        self.drop_ledger_if_empty();
+        Some(record)
+    }
+
+    /// Removes all records and the queue, and logs nothing.
+    pub(super) fn clear_ledger(&mut self) {
+        if let Some(ledger) = self.metadata.take_ledger() {
+            let bytes: usize = ledger.records.iter().map(LedgerRecord::memory_bytes).sum();
+            self.shared.used.add(-(bytes as i64));
+            self.shared.ledgers.set(self.slot, false);
+        }
+    }
+
+    /// Gives a request a place in the queue, or renews its place.
+    pub fn join_queue(&mut self, arrival: u64, is_command: bool, locks: &[KeyLock]) {
+        let queue = &mut self.ledger_or_new().queue;
+        match queue.iter_mut().find(|it| it.belongs_to(arrival, is_command, locks)) {
+            Some(place) => place.is_renewed = true,
+            None => queue.push(QueuePlace {
+                arrival,
+                is_command,
+                locks: locks.into(),
+                is_renewed: true,
+            }),
+        }
+    }
+
+    /// Removes the place of a request. Returns whether it had one. `locks` matter only for a command.
+    pub fn leave_queue(&mut self, arrival: u64, is_command: bool, locks: &[KeyLock]) -> bool {
+        self.retain_places(|it| !it.belongs_to(arrival, is_command, locks))
+    }
+
+    /// Removes the places that were not renewed since the previous call. Returns whether the queue had any place.
+    pub fn sweep_queue(&mut self) -> bool {
+        let had_places = self.has_queue();
+        self.retain_places(|it| std::mem::take(&mut it.is_renewed));
+        had_places
+    }
+
+    /// Returns whether some request waits for a key of this slot.
+    pub fn has_queue(&self) -> bool {
+        self.metadata.ledger().is_some_and(|ledger| !ledger.queue.is_empty())
+    }
+
+    /// Returns whether a place was removed.
+    fn retain_places(&mut self, keep: impl FnMut(&mut QueuePlace) -> bool) -> bool {
+        let Some(Ledger { queue, .. }) = self.metadata.ledger_mut() else { return false };
+        let before = queue.len();
+        queue.retain_mut(keep);
+        let has_removed = queue.len() < before;
+        self.drop_ledger_if_empty();
+        has_removed
+    }
+
+    fn ledger_or_new(&mut self) -> &mut Ledger {
+        if self.metadata.ledger().is_none() {
+            self.shared.ledgers.set(self.slot, true);
+        }
+        self.metadata.ledger_or_default()
+    }
+
+    fn drop_ledger_if_empty(&mut self) {
+        if self.metadata.ledger().is_some_and(|it| it.records.is_empty() && it.queue.is_empty()) {
+            self.clear_ledger();
+        }
+    }
+}
+
+impl QueuePlace {
+    fn belongs_to(&self, arrival: u64, is_command: bool, locks: &[KeyLock]) -> bool {
+        self.is_command == is_command
+            && if is_command { self.locks[..] == *locks } else { self.arrival == arrival }
+    }
+}
+
+#[cfg(test)]
+mod tests;
