@@ -109,6 +109,11 @@ impl Executed {
         }
     }
 
+    /// Returns the command's report. The caller has taken the hold from [`reply_state`](Self::reply_state).
+    pub(crate) fn into_report(self) -> CallReport {
+        self.report
+    }
+
     /// Combines this result with the bytes of the command's reply. The returned value gives out the reply only when it may be sent.
     pub(crate) fn with_reply(self, reply: bytes::BytesMut) -> Gated<Completion> {
         let Self { report, mut hold } = self;

@@ -1,4 +1,4 @@
-//! Objects whose histories are checked against a sequential model: a key of some type, or keys with one hash tag.
+//! Objects whose histories are checked against a sequential model: a key of some type, or several keys.
 
 mod command;
 mod history;
@@ -18,6 +18,9 @@ pub(crate) use model::ObjectState;
 pub(crate) const MEMBERS: u8 = 3;
 /// Number of objects of each kind in sharded databases, and also in unsharded ones.
 const OBJECTS_PER_KIND: u8 = 3;
+/// Number of objects whose keys are in several slots.
+const SPREAD_OBJECTS: u8 = 16;
+
 /// The database whose mode is switched in some runs.
 pub(crate) const SWITCHED_DATABASE: u8 = 15;
 
@@ -37,6 +40,8 @@ pub(crate) enum ObjectKind {
     Stream,
     /// Several balances, between which transactions and scripts transfer amounts. Their sum is always 0.
     Bank,
+    /// Several numbers in different slots. Commands use all of them, some of them, or one.
+    Spread,
 }
 
 impl ObjectKind {
@@ -53,7 +58,7 @@ impl ObjectKind {
     ];
 }
 
-/// One object. All its keys are in one slot.
+/// One object. All its keys are in one slot, unless it is [spread](ObjectKind::Spread).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Object {
     pub(crate) kind: ObjectKind,
@@ -72,12 +77,23 @@ impl Object {
                 all.extend([0, 1 + number].map(|database| Self { kind, database, number }));
             }
         }
+        all.extend((0..SPREAD_OBJECTS).map(|number| Self {
+            kind: ObjectKind::Spread,
+            database: 0,
+            number,
+        }));
         all
     }
 
     /// Returns the objects in [`SWITCHED_DATABASE`].
     pub(crate) fn switched() -> Vec<Self> {
-        let kinds = [ObjectKind::Register, ObjectKind::Lock, ObjectKind::Queue, ObjectKind::Bank];
+        let kinds = [
+            ObjectKind::Register,
+            ObjectKind::Lock,
+            ObjectKind::Queue,
+            ObjectKind::Bank,
+            ObjectKind::Spread,
+        ];
         kinds.map(|kind| Self { kind, database: SWITCHED_DATABASE, number: 0 }).to_vec()
     }
 
@@ -93,14 +109,21 @@ impl Object {
     /// Returns the object's key, or the prefix of its keys. It is a hash tag only if the database may be sharded.
     pub(crate) fn key(self) -> String {
         let name = format!("{:?}:{}", self.kind, self.number);
-        if self.may_be_sharded() { format!("{{{name}}}") } else { name }
+        if self.may_be_sharded() && self.kind != ObjectKind::Spread {
+            format!("{{{name}}}")
+        } else {
+            name
+        }
     }
 
-    /// Returns the slot of the object's keys for each mode that its database may have.
+    /// Returns the slots of the object's keys for each mode that its database may have.
     pub(crate) fn slots(self) -> Vec<Slot> {
-        let sharded = self.may_be_sharded().then(|| Slot::of_key(self.key().as_bytes()));
+        let members =
+            if self.kind == ObjectKind::Spread { MEMBERS } else { self.may_be_sharded().into() };
+        let sharded =
+            (0..members).map(|member| Slot::of_key(format!("{}:{member}", self.key()).as_bytes()));
         let unsharded = Slot::of_database(self.database).filter(|_| self.database != 0);
-        sharded.into_iter().chain(unsharded).collect()
+        sharded.chain(unsharded).collect()
     }
 }
 

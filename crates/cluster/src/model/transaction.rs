@@ -9,7 +9,9 @@
 use std::collections::BTreeSet;
 
 use super::explore::{SearchReport, TransitionSystem, explore};
-use crate::transaction::{AnchorView, CommitPhase, LockRequester, LockRival, LockVerdict, StepOutcome};
+use crate::transaction::{
+    AnchorView, CommitPhase, LockRequester, LockRival, LockVerdict, StepOutcome,
+};
 
 #[cfg(test)]
 mod tests;
@@ -182,7 +184,8 @@ impl World {
     fn verdict(&self, slot: usize, requester: LockRequester, arrival: usize) -> LockVerdict {
         let intents = self.owners[slot].data.intents.iter();
         let holders = intents.filter(|_| !self.is(CommitMutant::IntentIsNoLock));
-        let rivals = holders.map(|(it, _)| LockRival { arrival: it.number as u64, is_holder: true });
+        let rivals =
+            holders.map(|(it, _)| LockRival { arrival: it.number as u64, is_holder: true });
         match requester.verdict(arrival as u64, rivals) {
             LockVerdict::Die if self.is(CommitMutant::YoungerHolderWaits) => LockVerdict::Wait,
             verdict => verdict,
@@ -194,7 +197,11 @@ impl World {
         AnchorView {
             attempt_version: attempt.version.into(),
             known_version: owner.deposed_in.map_or(self.version, |it| it - 1).into(),
-            owned_since: if self.is(CommitMutant::LaterOwnerDecides) { 0 } else { owner.owned_since.into() },
+            owned_since: if self.is(CommitMutant::LaterOwnerDecides) {
+                0
+            } else {
+                owner.owned_since.into()
+            },
             has_denied: owner.denied.contains(&attempt),
         }
     }
@@ -207,9 +214,12 @@ impl World {
             // The coordinator routes by the topology of its attempt.
             Step::Prepare | Step::Decide => {
                 self.owners[slot].deposed_in.is_none_or(|version| attempt.version < version)
-                    && self.verdict(slot, LockRequester::Holder, attempt.number) != LockVerdict::Wait
+                    && self.verdict(slot, LockRequester::Holder, attempt.number)
+                        != LockVerdict::Wait
             }
-            Step::Ask => self.anchor_view(attempt).may_answer() || self.is(CommitMutant::EarlierOwnerAnswers),
+            Step::Ask => {
+                self.anchor_view(attempt).may_answer() || self.is(CommitMutant::EarlierOwnerAnswers)
+            }
             Step::Apply | Step::Release | Step::Forget => true,
         }
     }
@@ -218,7 +228,8 @@ impl World {
         use CommitMutant::*;
         let Message { attempt, step, .. } = message;
         let slot = message.slot();
-        let is_free = self.verdict(slot, LockRequester::Holder, attempt.number) == LockVerdict::Proceed;
+        let is_free =
+            self.verdict(slot, LockRequester::Holder, attempt.number) == LockVerdict::Proceed;
         let may_decide = self.anchor_view(attempt).may_decide();
         let mutant = self.mutant;
         let owner = &mut self.owners[slot];
@@ -236,7 +247,9 @@ impl World {
             Step::Decide => (false, DecisionSkipsTheGate),
             Step::Ask => {
                 let is_decided = owner.data.decisions.contains(&attempt);
-                owner.denied.extend((!is_decided && mutant != Some(AskDeniesNothing)).then_some(attempt));
+                owner
+                    .denied
+                    .extend((!is_decided && mutant != Some(AskDeniesNothing)).then_some(attempt));
                 (is_decided, AskSkipsTheGate)
             }
             Step::Apply | Step::Release => {
@@ -263,9 +276,9 @@ impl World {
 
     /// Returns the coordinator of an attempt, unless it has crashed or is done with that attempt.
     fn running(&self, attempt: Attempt) -> Option<&Coordinator> {
-        self.coordinators[attempt.number].as_ref().filter(|it| {
-            it.attempt == attempt && !it.has_crashed && step_of(it.phase).is_some()
-        })
+        self.coordinators[attempt.number]
+            .as_ref()
+            .filter(|it| it.attempt == attempt && !it.has_crashed && step_of(it.phase).is_some())
     }
 
     fn answer(&mut self, Message { attempt, step, is_resolver }: Message, is_accepted: bool) {
@@ -311,10 +324,18 @@ impl World {
     fn change_owner(&mut self, slot: usize, version: u8) {
         let Owner { replica, held, tick, .. } = std::mem::take(&mut self.owners[slot]);
         let stamp = if self.is(CommitMutant::TakeoverDoesNotStamp) { 0 } else { tick };
-        self.owners[slot] =
-            Owner { data: replica.clone(), replica, owned_since: version, tick, stamp, ..Owner::default() };
+        self.owners[slot] = Owner {
+            data: replica.clone(),
+            replica,
+            owned_since: version,
+            tick,
+            stamp,
+            ..Owner::default()
+        };
         for (Message { attempt, step, is_resolver }, _) in held {
-            if !is_resolver && self.running(attempt).is_some_and(|it| step_of(it.phase) == Some(step)) {
+            if !is_resolver
+                && self.running(attempt).is_some_and(|it| step_of(it.phase) == Some(step))
+            {
                 self.advance(attempt.number, StepOutcome::Unknown);
             }
         }
@@ -322,19 +343,29 @@ impl World {
 
     fn replied(&self) -> Vec<usize> {
         let is_committed = |it: &&Coordinator| it.phase == CommitPhase::Committed;
-        self.coordinators.iter().flatten().filter(is_committed).map(|it| it.attempt.number).collect()
+        self.coordinators
+            .iter()
+            .flatten()
+            .filter(is_committed)
+            .map(|it| it.attempt.number)
+            .collect()
     }
 
     fn open_attempts(&self) -> BTreeSet<Attempt> {
         let data = self.owners.iter().map(|owner| &owner.data);
-        data.flat_map(|it| it.intents.iter().map(|it| &it.0).chain(&it.decisions)).copied().collect()
+        data.flat_map(|it| it.intents.iter().map(|it| &it.0).chain(&it.decisions))
+            .copied()
+            .collect()
     }
 
     /// Returns the actions that need no fault and no new request.
     fn progress(&self) -> Vec<Action> {
         let mut actions = Vec::new();
         for (slot, owner) in self.owners.iter().enumerate() {
-            actions.extend((!owner.is_replicated() || !owner.held.is_empty()).then_some(Action::Replicate(slot)));
+            actions.extend(
+                (!owner.is_replicated() || !owner.held.is_empty())
+                    .then_some(Action::Replicate(slot)),
+            );
             actions.extend(owner.deposed_in.map(|_| Action::TakeOver(slot)));
         }
         let messages = self.messages.iter().filter(|it| self.is_deliverable(**it));
@@ -353,10 +384,12 @@ impl World {
         actions.extend(reader.began.is_none().then_some(Action::BeginRead));
         for slot in 0..2 {
             let is_free = self.verdict(slot, LockRequester::Command, 0) == LockVerdict::Proceed;
-            let is_readable = self.owners[slot].is_replicated() && (is_free || self.is(CommitMutant::ReadIgnoresLocks));
+            let is_readable = self.owners[slot].is_replicated()
+                && (is_free || self.is(CommitMutant::ReadIgnoresLocks));
             if reader.seen[slot].is_none() {
                 actions.extend((reader.known[slot] == 0).then_some(Action::LearnTick(slot)));
-                actions.extend((reader.began.is_some() && is_readable).then_some(Action::Read(slot)));
+                actions
+                    .extend((reader.began.is_some() && is_readable).then_some(Action::Read(slot)));
             }
         }
     }
@@ -366,7 +399,11 @@ impl World {
             Action::Begin(number) => {
                 let count = self.coordinators[number].as_ref().map_or(1, |it| it.attempt.count + 1);
                 let attempt = Attempt { number, count, version: self.version };
-                self.coordinators[number] = Some(Coordinator { attempt, phase: CommitPhase::Preparing, has_crashed: false });
+                self.coordinators[number] = Some(Coordinator {
+                    attempt,
+                    phase: CommitPhase::Preparing,
+                    has_crashed: false,
+                });
                 self.send(attempt, Step::Prepare, false);
             }
             Action::Deliver(message) => {
@@ -390,7 +427,8 @@ impl World {
             }
             Action::Resolve(attempt) => {
                 self.budget.early_resolutions -= u8::from(self.running(attempt).is_some());
-                let step = if self.is(CommitMutant::IntentTimesOut) { Step::Release } else { Step::Ask };
+                let step =
+                    if self.is(CommitMutant::IntentTimesOut) { Step::Release } else { Step::Ask };
                 self.send(attempt, step, true);
             }
             Action::Depose(slot) => {
@@ -398,12 +436,17 @@ impl World {
                 self.version += 1;
                 self.owners[slot].deposed_in = Some(self.version);
             }
-            Action::TakeOver(slot) => self.change_owner(slot, self.owners[slot].deposed_in.unwrap_or(0)),
+            Action::TakeOver(slot) => {
+                self.change_owner(slot, self.owners[slot].deposed_in.unwrap_or(0))
+            }
             Action::Migrate(slot) => {
                 self.budget.migrations -= 1;
                 self.version += 1;
                 if self.is(CommitMutant::MigrationDropsTheLedger) {
-                    self.owners[slot].replica = SlotData { value: self.owners[slot].data.value.clone(), ..SlotData::default() };
+                    self.owners[slot].replica = SlotData {
+                        value: self.owners[slot].data.value.clone(),
+                        ..SlotData::default()
+                    };
                 }
                 self.change_owner(slot, self.version);
             }
@@ -420,8 +463,13 @@ impl World {
             }
             Action::BeginRead => self.reader.began = Some((self.reader.known, self.replied())),
             Action::Read(slot) => {
-                let ticks = self.reader.began.as_ref().filter(|_| !self.is(CommitMutant::TickIsLearnedDuringTheRead));
-                let since = ticks.map_or(self.reader.known, |it| it.0)[slot] + u8::from(self.is(CommitMutant::EqualStampPasses));
+                let ticks = self
+                    .reader
+                    .began
+                    .as_ref()
+                    .filter(|_| !self.is(CommitMutant::TickIsLearnedDuringTheRead));
+                let since = ticks.map_or(self.reader.known, |it| it.0)[slot]
+                    + u8::from(self.is(CommitMutant::EqualStampPasses));
                 let owner = &self.owners[slot];
                 self.reader.seen[slot] = Some((owner.data.value.clone(), owner.stamp < since));
             }
@@ -451,13 +499,19 @@ impl TransitionSystem for World {
     fn actions(&self) -> Vec<Action> {
         let mut actions = self.progress();
         let budget = self.budget;
-        for (number, coordinator) in self.coordinators.iter().enumerate().take(budget.transactions) {
+        for (number, coordinator) in self.coordinators.iter().enumerate().take(budget.transactions)
+        {
             match coordinator {
                 None => actions.push(Action::Begin(number)),
-                Some(it) if it.phase == CommitPhase::Aborted && it.attempt.count < ATTEMPTS_MAX => actions.push(Action::Begin(number)),
+                Some(it) if it.phase == CommitPhase::Aborted && it.attempt.count < ATTEMPTS_MAX => {
+                    actions.push(Action::Begin(number))
+                }
                 Some(it) if self.running(it.attempt).is_some() => {
                     let is_open = self.open_attempts().contains(&it.attempt);
-                    actions.extend((is_open && budget.early_resolutions > 0).then_some(Action::Resolve(it.attempt)));
+                    actions.extend(
+                        (is_open && budget.early_resolutions > 0)
+                            .then_some(Action::Resolve(it.attempt)),
+                    );
                     if budget.timeouts > 0 {
                         actions.extend([Action::Timeout(number), Action::Crash(number)]);
                     }
@@ -465,13 +519,17 @@ impl TransitionSystem for World {
                 Some(_) => {}
             }
         }
-        for (slot, owner) in self.owners.iter().enumerate().filter(|(_, it)| it.deposed_in.is_none()) {
+        for (slot, owner) in
+            self.owners.iter().enumerate().filter(|(_, it)| it.deposed_in.is_none())
+        {
             actions.extend((budget.failovers > 0).then_some(Action::Depose(slot)));
-            let may_migrate = budget.migrations > 0 && owner.is_replicated() && owner.held.is_empty();
+            let may_migrate =
+                budget.migrations > 0 && owner.is_replicated() && owner.held.is_empty();
             actions.extend(may_migrate.then_some(Action::Migrate(slot)));
         }
         let is_free = self.verdict(1, LockRequester::Command, 0) == LockVerdict::Proceed;
-        actions.extend((budget.has_writer && !self.has_written && is_free).then_some(Action::Write));
+        actions
+            .extend((budget.has_writer && !self.has_written && is_free).then_some(Action::Write));
         if budget.has_reader {
             self.reader_actions(&mut actions);
         }
@@ -489,18 +547,27 @@ impl TransitionSystem for World {
 
     fn fault(&self) -> Option<String> {
         let values = self.owners.each_ref().map(|owner| &owner.replica.value);
-        let has_twice = |value: &Vec<usize>| (0..2).any(|it| value.iter().filter(|writer| **writer == it).count() > 1);
+        let has_twice = |value: &Vec<usize>| {
+            (0..2).any(|it| value.iter().filter(|writer| **writer == it).count() > 1)
+        };
         if values.into_iter().any(has_twice) {
             return Some(format!("R34: a transaction has run twice: {values:?}"));
         }
-        if !self.replied().iter().all(|number| values.iter().all(|value| value.contains(number))) || self.has_written && !values[1].contains(&PLAIN) {
+        if !self.replied().iter().all(|number| values.iter().all(|value| value.contains(number)))
+            || self.has_written && !values[1].contains(&PLAIN)
+        {
             return Some(format!("R34: an acknowledged write is lost: {values:?}"));
         }
-        if self.open_attempts().is_empty() && self.owners.iter().all(Owner::is_replicated) && transactions(values[0]) != transactions(values[1]) {
+        if self.open_attempts().is_empty()
+            && self.owners.iter().all(Owner::is_replicated)
+            && transactions(values[0]) != transactions(values[1])
+        {
             return Some(format!("R34: the keys have different transactions: {values:?}"));
         }
-        if let (Some((_, replied)), [Some((first, true)), Some((second, true))]) = (&self.reader.began, &self.reader.seen)
-            && (transactions(first) != transactions(second) || !replied.iter().all(|it| first.contains(it)))
+        if let (Some((_, replied)), [Some((first, true)), Some((second, true))]) =
+            (&self.reader.began, &self.reader.seen)
+            && (transactions(first) != transactions(second)
+                || !replied.iter().all(|it| first.contains(it)))
         {
             return Some(format!("R37: a read has seen {first:?} and {second:?}"));
         }
@@ -513,7 +580,8 @@ impl TransitionSystem for World {
             let Some(action) = world.progress().first().copied() else { break };
             world.perform(action);
         }
-        let is_running = world.coordinators.iter().flatten().any(|it| world.running(it.attempt).is_some());
+        let is_running =
+            world.coordinators.iter().flatten().any(|it| world.running(it.attempt).is_some());
         let is_stuck = is_running || !world.open_attempts().is_empty();
         world.fault().or_else(|| is_stuck.then(|| "R36: an attempt never ends".to_owned()))
     }

@@ -135,6 +135,9 @@ annulet_net::settings! {
         /// The number of milliseconds after which a running script counts as busy. Commands on keys in the same slot as a busy script's
         /// keys get a `-BUSY` error. With 0, commands always wait for the script to finish.
         busy_reply_threshold | lua_time_limit: u64 = 5000, integer::<u64>(0..=i64::MAX);
+        /// Whether the pipelined commands of a connection take effect in their order even if their keys are on different nodes, as in Redis.
+        /// With `no`, only commands on the same slot keep their order. Pipelines with writes then cost less, which suits a pure cache.
+        ordered_pipelines: bool = true, boolean;
         /// How many milliseconds a command may wait when its key is unavailable, for example because the key's node is down. After that
         /// time, the client gets an error.
         forward_timeout_ms: u64 = 5000, duration(0);

@@ -94,7 +94,11 @@ impl<'a> Call<'a> {
 impl RequestHead {
     /// Returns a call at the present time.
     pub(crate) fn call(self, args: Args<'_>) -> Call<'_> {
-        let now = UnixMillis(clock::unix_millis());
+        self.call_at(UnixMillis(clock::unix_millis()), args)
+    }
+
+    /// Returns a call that sees the keys at the time `now`.
+    pub(crate) fn call_at(self, now: UnixMillis, args: Args<'_>) -> Call<'_> {
         Call {
             spec: self.spec,
             args,

@@ -59,25 +59,28 @@ pub(super) fn check(
         requester.verdict(arrival, rivals)
     };
     let mut must_wait = false;
-    for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
+    for (guard, locks) in guards.iter().zip(&locks).filter(|(it, _)| it.has_ledger()) {
         match verdict(guard, locks) {
             LockVerdict::Proceed => {}
             LockVerdict::Die => return Err(LockRefusal::Step(StepRefusal::Conflict(guard.slot()))),
-            LockVerdict::Wait => {
-                // Under the slot's lock, which the end of an intent takes too. So that end sees this place, and wakes the request.
-                guard.entries().join_queue(arrival, is_command, locks);
-                must_wait = true;
-            }
+            LockVerdict::Wait => must_wait = true,
         }
     }
     if must_wait {
+        // Under the slots' locks, which the end of an intent takes too. So that end sees this place, and wakes the request. A step has a
+        // place in all its slots, or small transactions could overtake a large one for ever.
+        for (guard, locks) in
+            guards.iter_mut().zip(&locks).filter(|(it, _)| !is_command || it.has_ledger())
+        {
+            guard.entries().join_queue(arrival, is_command, locks);
+        }
         return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
     }
-    // AWAIT keeps its place for the attempt that follows it.
-    if requester != LockRequester::Waiter {
+    // A step keeps its places until it has run or is released, because it may have to be admitted again.
+    if is_command {
         for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
             let mut entries = guard.entries();
-            if entries.leave_queue(arrival, is_command, locks) && entries.has_queue() {
+            if entries.leave_queue(arrival, true, locks) && entries.has_queue() {
                 node.slots.wake_waiting();
             }
         }

@@ -3,6 +3,7 @@
 use std::mem::take;
 
 use annulet_commands::{CommandTable, Context, Outcome, Trial, visit_keys};
+use annulet_resp::Error;
 use annulet_resp::Reply;
 use annulet_store::varint::{ByteReader, put_bytes};
 use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
@@ -33,17 +34,20 @@ pub(super) fn run(
     // A null reply says that a watched key has changed.
     let is_aborted = |reply: &Reply<'_>| reply.whole_since(start).is_some_and(is_null);
     match step {
-        Step::Read { since, reply_bytes_max } => {
-            reply.limit(usize::try_from(*reply_bytes_max).unwrap_or(usize::MAX));
-            match call.spec.runs_other_commands() {
-                true => supervisor::run(invocation, call, context, reply, None)?,
-                false => annulet_commands::run(context, call.spec, call.args, reply)?,
+        Step::Read { since, .. } => {
+            let outcome = match call.spec.runs_other_commands() {
+                true => supervisor::run(invocation, call, context, reply, None),
+                false => annulet_commands::run(context, call.spec, call.args, reply),
+            };
+            if outcome == Err(Error::NeedsOffload) {
+                return outcome;
             }
             step.check_reply(reply.bytes_since(start))?;
-            // After the read, which stamps the keys that it finds expired.
+            // After the read, which stamps the keys that it finds expired. An error such as WRONGTYPE is a result too.
             if has_changed(invocation.node, call, context, *since) {
                 return Err(StepRefusal::Changed.into());
             }
+            outcome?;
         }
         Step::Await { .. } => reply.ok(),
         Step::Prepare { attempt, .. } => {
@@ -52,6 +56,7 @@ pub(super) fn run(
             if !is_aborted(reply) {
                 store_intents(invocation, context, *attempt, trial);
             }
+            leave_queues(invocation.node, attempt, context);
         }
         Step::Decide { attempt, participants, .. } => {
             supervisor::run(invocation, call, context, reply, None)?;
@@ -68,12 +73,22 @@ pub(super) fn run(
                     effects: Vec::new(),
                 });
             }
+            leave_queues(invocation.node, attempt, context);
         }
         Step::Finish { action, attempt, .. } => {
             finish(invocation, *action, attempt, context, reply)?
         }
     }
     Ok(())
+}
+
+/// Gives up the places of an attempt whose step has run.
+fn leave_queues(node: &Node, attempt: &CommitAttempt, context: &mut Context<'_>) {
+    for entries in context.slots() {
+        if entries.leave_queue(attempt.arrival, false, &[]) && entries.has_queue() {
+            node.slots.wake_waiting();
+        }
+    }
 }
 
 /// Returns whether a key of a read may have changed since this node's tick reached `since`.

@@ -179,6 +179,11 @@ impl From<StepRefusal> for Error {
 }
 
 impl StepRefusal {
+    /// Returns whether an encoded reply is a refusal.
+    pub(crate) fn is_reply(reply: &[u8]) -> bool {
+        reply.strip_prefix(b"-").is_some_and(|it| it.starts_with(REFUSAL_CODE.as_bytes()))
+    }
+
     /// Returns the refusal for which an error stands, if any.
     pub(crate) fn of(error: &Error) -> Option<Self> {
         let Error::Other(text) = error else { return None };

@@ -90,6 +90,9 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
             let classes = EventClasses::parse(&new.notify_keyspace_events).unwrap_or_default();
             node.pubsub.key_events.set_classes(classes);
         },
+        "ordered-pipelines" => {
+            |node, new| node.settings.orders_pipelines.store(new.ordered_pipelines, Relaxed)
+        }
         "protected-mode" => {
             |node, new| node.settings.is_protected.store(new.protected_mode, Relaxed)
         }

@@ -151,7 +151,9 @@ impl ConnectionLoop {
             let args = buffers.batch.args(index, &input);
             let bytes = used_bytes..used_bytes + request.length;
             let encoded = buffers.batch.is_encoded(index).then(|| &input[bytes]);
-            if self.answer(&node, request, args, encoded, now_micros) == BatchFlow::Hold {
+            if self.answer(&node, request, args, encoded, (now_micros, index + 1 < runnable.len()))
+                == BatchFlow::Hold
+            {
                 self.must_wait = true;
                 break;
             }
@@ -360,7 +362,7 @@ impl ConnectionLoop {
         parsed: &ParsedRequest,
         args: Args<'_>,
         encoded: Option<&[u8]>,
-        now_micros: u64,
+        (now_micros, is_followed): (u64, bool),
     ) -> BatchFlow {
         if args.is_empty() {
             return BatchFlow::Continue;
@@ -374,7 +376,16 @@ impl ConnectionLoop {
                 let db = self.connection.session.db;
                 let version = self.connection.session.version;
                 let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
-                let request = &Request { spec, args, encoded, db, version, now_micros, is_remote };
+                let request = &Request {
+                    spec,
+                    args,
+                    encoded,
+                    db,
+                    version,
+                    now_micros,
+                    is_remote,
+                    is_followed,
+                };
                 if self.is_fast_path {
                     self.dispatcher.dispatch(&mut self.connection, node, request, parsed.slot)
                 } else {

@@ -4,6 +4,8 @@
 //! ([`forward`]), is [split] between several owners, is [committed](commit) in steps, or
 //! is [offloaded](offload) to a background thread.
 //!
+//! A command that could overtake an earlier one on another slot first waits in the connection's backlog ([`pipeline`]).
+//!
 //! A frame of forwarded commands leaves through the worker's [outbox], where identical reads are [coalesced](coalesce). The owner's
 //! [response] then settles its commands, except for a [large reply](large_reply), which has to be fetched.
 
@@ -18,6 +20,7 @@ mod near_cache;
 pub(super) mod offload;
 mod outbox;
 pub(super) mod owners;
+mod pipeline;
 mod response;
 pub(super) mod split;
 pub(super) mod start;

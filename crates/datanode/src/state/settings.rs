@@ -27,6 +27,8 @@ pub(crate) struct NodeSettings {
     pub(crate) busy_reply_threshold_ms: AtomicU64,
     /// The setting `tracking-table-max-keys`.
     pub(crate) tracked_keys_max: AtomicU32,
+    /// The setting `ordered-pipelines`.
+    pub(crate) orders_pipelines: AtomicBool,
 }
 
 impl NodeSettings {
@@ -39,6 +41,7 @@ impl NodeSettings {
             idle_timeout_s: AtomicU32::new(config.timeout),
             busy_reply_threshold_ms: AtomicU64::new(config.busy_reply_threshold),
             tracked_keys_max: AtomicU32::new(config.tracking_table_max_keys),
+            orders_pipelines: AtomicBool::new(config.ordered_pipelines),
             initial: config,
         }
     }

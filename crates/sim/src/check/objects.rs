@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Checkers, ExcusedLosses};
+use crate::object::ObjectKind;
 use crate::object::{Command, Completion, Object, Operation};
 use crate::raw_client::RawReply;
 use crate::world::SimCluster;
@@ -65,6 +66,7 @@ fn check_linearizable(
 fn check_balances(operations: &[Operation]) -> Result<(), String> {
     for (Operation { object, command, ended, .. }, reply) in replies(operations) {
         if let (Command::Balances { .. }, RawReply::Array(balances)) = (command, reply)
+            && object.kind == ObjectKind::Bank
             && balances.iter().filter_map(number).sum::<i64>() != 0
         {
             return Err(format!(

@@ -56,6 +56,12 @@ pub(crate) enum Command {
     StreamAdd { value: i64 },
     Balances { by: Atomicity },
     Transfer { from: u8, to: u8, amount: i64, by: Atomicity },
+    GetAll,
+    CountAll,
+    SetAll { value: i64 },
+    DeleteAll,
+    GetOne { member: u8 },
+    IncrementOne { member: u8 },
     FlushBySwitch,
 }
 
@@ -70,6 +76,7 @@ impl Command {
             ObjectKind::List | ObjectKind::Queue => Self::ListRead,
             ObjectKind::Stream => Self::StreamRead,
             ObjectKind::Bank => Self::Balances { by: Atomicity::Transaction },
+            ObjectKind::Spread => Self::GetAll,
         }
     }
 
@@ -84,6 +91,17 @@ impl Command {
         match (kind, random.below(10)) {
             (ObjectKind::Bank, 0..3) => Self::Balances { by },
             (_, 0) => Self::read(kind),
+            (ObjectKind::Spread, 1) => Self::Balances { by: Atomicity::Transaction },
+            (ObjectKind::Spread, 2) if member == 0 => Self::DeleteAll,
+            (ObjectKind::Spread, 2) => Self::CountAll,
+            (ObjectKind::Spread, 3..5) => Self::SetAll { value },
+            (ObjectKind::Spread, 5) => Self::IncrementOne { member },
+            (ObjectKind::Spread, _) => Self::Transfer {
+                from: member,
+                to: (member + 1) % MEMBERS,
+                amount: value,
+                by: Atomicity::Transaction,
+            },
             (ObjectKind::Register, _) => Self::Set { value },
             (ObjectKind::Lock, 1..5) => Self::Lock { holder },
             (ObjectKind::Lock, _) => Self::Unlock { holder },
@@ -106,6 +124,21 @@ impl Command {
         }
     }
 
+    /// Returns a pipeline of commands on single keys of a spread object, each in another slot than the one before.
+    pub(crate) fn random_pipeline(random: &mut Random) -> Vec<Self> {
+        let (first, write_percent) =
+            (random.below(MEMBERS.into()), [0, 50, 100][random.below(3) as usize]);
+        let command = |position| {
+            let member = (position % u64::from(MEMBERS)) as u8;
+            if random.percent(write_percent) {
+                Self::IncrementOne { member }
+            } else {
+                Self::GetOne { member }
+            }
+        };
+        (first..first + 5).map(command).collect()
+    }
+
     /// Returns the requests for the object with this key. The reply to the last one is the command's reply.
     pub(crate) fn requests(self, key: &str) -> Vec<Vec<String>> {
         let members = |prefix: &str| -> Vec<String> {
@@ -114,6 +147,14 @@ impl Command {
         let line = match self {
             Self::FlushBySwitch => unreachable!("the administrator sends this to the NameNode"),
             Self::Get => format!("GET {key}"),
+            Self::GetAll => format!("MGET {}", members(&format!("{key}:")).join(" ")),
+            Self::CountAll => format!("EXISTS {}", members(&format!("{key}:")).join(" ")),
+            Self::DeleteAll => format!("DEL {}", members(&format!("{key}:")).join(" ")),
+            Self::SetAll { value } => {
+                format!("MSET {} {value}", members(&format!("{key}:")).join(&format!(" {value} ")))
+            }
+            Self::GetOne { member } => format!("GET {key}:{member}"),
+            Self::IncrementOne { member } => format!("INCR {key}:{member}"),
             Self::Set { value } => format!("SET {key} {value}"),
             Self::Lock { holder } => format!("SET {key} {holder} NX"),
             Self::Unlock { holder } => return script(UNLOCK_SCRIPT, &format!("1 {key} {holder}")),

@@ -34,11 +34,22 @@ impl ObjectState {
                 RawReply::Simple("OK".to_owned())
             }
             Command::Unlock { holder } => flag(self.string.take_if(|it| *it == holder).is_some()),
-            Command::HashRead | Command::Balances { .. } => self.each_member(optional),
+            Command::HashRead | Command::Balances { .. } | Command::GetAll => {
+                self.each_member(optional)
+            }
+            Command::GetOne { member } => optional(self.members.get(&member).copied()),
+            Command::CountAll => RawReply::Integer(self.members.len() as i64),
+            Command::DeleteAll => RawReply::Integer(std::mem::take(&mut self.members).len() as i64),
+            Command::SetAll { value } => {
+                self.members = (0..MEMBERS).map(|member| (member, value)).collect();
+                RawReply::Simple("OK".to_owned())
+            }
             Command::HashSet { field: member, value } | Command::SortedAdd { member, value } => {
                 flag(self.members.insert(member, value).is_none())
             }
-            Command::HashIncrement { field } => RawReply::Integer(self.add(field, 1)),
+            Command::HashIncrement { field } | Command::IncrementOne { member: field } => {
+                RawReply::Integer(self.add(field, 1))
+            }
             Command::HashDelete { field: member } | Command::SetRemove { member } => {
                 flag(self.members.remove(&member).is_some())
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulet_net::sim::{self, Random};
 
 use super::think;
+use crate::object::ObjectKind;
 use crate::object::{Command, Object};
 use crate::raw_client::{RawClient, RawReply};
 use crate::world::SimCluster;
@@ -89,6 +90,9 @@ async fn session(
         let [first, second] =
             [value, value + 1].map(|value| Command::random(object.kind, random, holder, value));
         let commands = match random.below(10) {
+            _ if object.kind == ObjectKind::Spread && random.percent(40) => {
+                Command::random_pipeline(random)
+            }
             0..3 => vec![first],
             // These reads are coalesced.
             3 => vec![Command::read(object.kind), read],

@@ -19,7 +19,8 @@ const NOTHING: Budget = Budget {
 const FAULTS: Budget = Budget { failovers: 2, timeouts: 1, early_resolutions: 1, ..NOTHING };
 
 /// One transaction beside a plain write, while slots move.
-const MOVES: Budget = Budget { migrations: 2, timeouts: 1, early_resolutions: 1, has_writer: true, ..NOTHING };
+const MOVES: Budget =
+    Budget { migrations: 2, timeouts: 1, early_resolutions: 1, has_writer: true, ..NOTHING };
 
 /// Two transactions that need the same keys in opposite orders.
 const RIVALS: Budget = Budget { transactions: 2, failovers: 1, ..NOTHING };

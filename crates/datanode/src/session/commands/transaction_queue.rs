@@ -202,8 +202,16 @@ impl TransactionQueue {
             let args = parse_request(request).ok_or(Error::Syntax)?;
             let args = args.as_args();
             let spec = resolve(args)?;
-            let request =
-                Request { spec, args, encoded: None, db, version, now_micros: 0, is_remote: false };
+            let request = Request {
+                spec,
+                args,
+                encoded: None,
+                db,
+                version,
+                now_micros: 0,
+                is_remote: false,
+                is_followed: false,
+            };
             let again = queued(request, &connection.shared)?;
             self.bytes = self.bytes - command.memory_bytes() + again.memory_bytes();
             *command = again;

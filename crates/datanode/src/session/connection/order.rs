@@ -12,8 +12,9 @@
 //! - The progress of a command counts for the commands behind it on its slot, so that they do not time out while it takes long.
 //!
 //! The commands of one slot therefore run in the order in which they were sent, however often the slot changes its owner.
-//! Commands on different slots do not wait for each other.
+//! Commands on different slots do not wait for each other here. The [`backlog`] keeps them apart if the connection needs that.
 
+pub(crate) mod backlog;
 mod command;
 mod sending;
 mod slot_queue;
@@ -27,6 +28,7 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
+use self::backlog::Backlog;
 pub(crate) use self::command::{AttemptOutcome, Executor, FrameOutcome, PendingCommand};
 use self::slot_queue::{SlotHasher, SlotQueue};
 use super::frame::{ForwardFrame, FrameBuffers, Route, SentCommand};
@@ -77,6 +79,8 @@ pub(crate) struct CommandOrder<O> {
     stalled: Vec<Slot>,
     /// True if the queue of some slot has begun to wait for a retry since the last call of [`Self::take_newly_stalled`].
     newly_stalled: bool,
+    pub(crate) backlog: Backlog,
+    /// The number of unfinished commands outside the backlog.
     len: usize,
     bytes: usize,
 }
@@ -95,6 +99,7 @@ impl<O> Default for CommandOrder<O> {
             ready: VecDeque::new(),
             stalled: Vec::new(),
             newly_stalled: false,
+            backlog: Backlog::default(),
             len: 0,
             bytes: 0,
         }
@@ -104,17 +109,17 @@ impl<O> Default for CommandOrder<O> {
 impl<O: PartialEq> CommandOrder<O> {
     /// Returns whether every command has been answered.
     pub(crate) fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
     /// Returns the number of commands that have not been answered.
     pub(crate) fn len(&self) -> usize {
-        self.len
+        self.len + self.backlog.len()
     }
 
     /// Returns the total length of the requests that have not been answered, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.backlog.bytes()
     }
 
     /// Returns whether this connection has an unfinished command on any of `slots`.
@@ -213,14 +218,18 @@ impl<O: PartialEq> CommandOrder<O> {
         self.newly_stalled = false;
         size_of::<Self>()
             + self.spare_bytes
+            + self.backlog.memory_bytes()
             + self.slot_queues.capacity() * size_of::<(Slot, SlotQueue)>()
             + self.frames.capacity() * (size_of::<ForwardFrame<O>>() + size_of::<FrameBuffers>())
             + self.latest_frames.capacity() * size_of::<FrameId>()
     }
 
-    /// Returns whether some frame waits for its response, and the connection's loop has nothing to start or to send.
+    /// Returns whether some frame or batch waits for its response, and the connection's loop has nothing to start or to send.
     pub(crate) fn only_awaits_responses(&self) -> bool {
-        self.in_flight > 0 && self.open.is_empty() && self.ready.is_empty() && !self.newly_stalled
+        (self.in_flight > 0 || self.backlog.is_running())
+            && self.open.is_empty()
+            && self.ready.is_empty()
+            && !self.newly_stalled
     }
 
     /// Returns whether the queue of at least one slot has a first command that can be tried now.

@@ -24,6 +24,8 @@ pub(crate) struct Request<'a> {
     /// True if another node owned the slot of the request's first key when the request was parsed. This is only a hint, because the
     /// owner may have changed since.
     pub(crate) is_remote: bool,
+    /// True if further requests have arrived together with this one.
+    pub(crate) is_followed: bool,
 }
 
 impl Request<'_> {

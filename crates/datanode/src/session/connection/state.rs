@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::view::View;
 use annulet_commands::{Mode, Spec};
@@ -461,9 +462,17 @@ impl ConnectionState {
         since_ms + self.node.settings.initial.forward_timeout_ms
     }
 
-    /// Returns whether this connection has an unfinished command on any of `slots`.
+    /// Returns whether a new command on `slots` has to wait for an unfinished command of this connection.
     pub(crate) fn has_queued(&self, slots: &[Slot]) -> bool {
-        self.order.borrow().as_ref().is_some_and(|order| order.is_busy(slots))
+        self.order.borrow().as_ref().is_some_and(|order| {
+            order.needs_backlog(slots, self.is_ordered()) || order.is_busy(slots)
+        })
+    }
+
+    /// Returns whether the connection's commands take effect in their order even if they are on different slots.
+    #[inline]
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.mode != Mode::Cluster && self.node.settings.orders_pipelines.load(Relaxed)
     }
 
     /// Frees the slots of a command after its task has ended. Wakes the connection's loop to start the commands
@@ -515,6 +524,7 @@ impl ConnectionState {
     /// Ends a queued command with an error, and records the command in the statistics. If an earlier attempt was forwarded and may
     /// have run, the client gets `-INDETERMINATE` (outcome unknown) instead of `error`.
     pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, request: &[u8], error: &Error) {
+        self.routing.has_failed.set(true);
         // No error may say that a command did not run if an earlier attempt may have.
         let unknown = self
             .take_in_doubt(reply_index)

@@ -55,7 +55,18 @@ const PATIENCE_MS: u64 = 1000;
 /// The delays before RELEASE is repeated. After the last one, the owners of the intents are left to ask the anchor.
 const RELEASE_PAUSES_MS: [u64; 3] = [2, 20, 200];
 
-static EXEC: Spec = EXEC_PARTS;
+pub(super) static EXEC: Spec = EXEC_PARTS;
+
+/// What a transaction is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CommitCaller {
+    /// The request whose reply has this index. A large reply waits until the client is ready for it.
+    Client(ReplyIndex),
+    /// One step of a barrier command.
+    Barrier,
+    /// A batch of pipelined commands. It fails instead of waiting for anything but key locks, because its commands can also run one by one.
+    Batch,
+}
 
 /// Why an attempt has ended without an effect.
 enum Obstacle {
@@ -75,6 +86,7 @@ struct Transaction<'a, 'r> {
     sender: StepSender<'a>,
     split: &'a SplitRequest<'a>,
     retry: &'a mut Retry<'r>,
+    caller: CommitCaller,
     /// The slot of each key.
     slots: Vec<Slot>,
     arrival: u64,
@@ -83,7 +95,7 @@ struct Transaction<'a, 'r> {
     reply_bytes_max: u64,
     /// Whether DECIDE runs all commands of the anchor's owner. That is atomic only if their slots have no change records.
     is_direct: bool,
-    /// Whether the transaction may have a place in the queue of a slot.
+    /// Whether the transaction has waited for an owner. It then no longer avoids one that is overdue.
     has_waited: bool,
 }
 
@@ -101,8 +113,7 @@ struct Attempt {
     report: CallReport,
 }
 
-/// Runs a write as one transaction, and returns its merged reply. The statistics of its last attempt are added to `report`. With a
-/// `reply_index`, a large reply waits until the client is ready for it.
+/// Runs a write as one transaction, and returns its merged reply. The statistics of its last attempt are added to `report`.
 ///
 /// # Errors
 /// `-INDETERMINATE` if the transaction may have committed. After any other error it has had no effect.
@@ -111,7 +122,7 @@ pub(super) async fn run(
     split: &SplitRequest<'_>,
     report: &RefCell<CallReport>,
     retry: &mut Retry<'_>,
-    reply_index: Option<ReplyIndex>,
+    caller: CommitCaller,
 ) -> Result<MergedReply, Error> {
     let node = &shared.node;
     let state = &node.slots.transactions;
@@ -122,13 +133,17 @@ pub(super) async fn run(
         sender: StepSender { node, worker: &shared.worker, tracker_id: shared.tracker_id.get() },
         split,
         retry,
+        caller,
         slots: (0..split.keys()).map(|key| split.slot(key)).collect(),
         arrival: arrival_at(clock::unix_micros(), state.next_number()),
         vote_ms: VOTE_MS
             + state.vote_delay_ms.load(Relaxed)
             + (request_bytes / BYTES_PER_VOTE_MS) as u64,
-        reply_bytes_max: reply_index
-            .map_or(u64::MAX, |_| shared.frame_window(shared.waiting()).into()),
+        reply_bytes_max: match caller {
+            CommitCaller::Client(_) => shared.frame_window(shared.waiting()).into(),
+            CommitCaller::Batch => shared.frame_window(1).into(),
+            CommitCaller::Barrier => u64::MAX,
+        },
         is_direct: !node.durability.replication.is_enabled() && node.durability.log().is_none(),
         has_waited: false,
     };
@@ -144,11 +159,11 @@ pub(super) async fn run(
             Some(Obstacle::Final(outcome)) => return outcome,
             Some(Obstacle::Blocked(keys, reason)) => transaction.wait_for(keys, reason).await?,
             Some(Obstacle::TooLarge(bytes)) => {
-                if let Some(index) = reply_index {
+                if let CommitCaller::Client(index) = caller {
                     _room = large_reply::take_room(shared, index, bytes).await;
                 }
-                // The client has gone, so what the transaction pops would be lost.
-                if shared.is_abandoned() {
+                // If the client has gone, what the transaction pops would be lost.
+                if caller == CommitCaller::Batch || shared.is_abandoned() {
                     return Err(
                         WaitReason::UnreadReplies.error(&node.network, attempt.header.anchor)
                     );
@@ -171,7 +186,7 @@ pub(super) async fn read(
     split: &SplitRequest<'_>,
     report: &RefCell<CallReport>,
     retry: &mut Retry<'_>,
-    reply_index: Option<ReplyIndex>,
+    caller: CommitCaller,
 ) -> Result<MergedReply, Error> {
     let spec = split.head.spec;
     let has_parts = spec.flags.contains(Flags::TRANSACTION_PARTS);
@@ -187,13 +202,12 @@ pub(super) async fn read(
     }
     let exec =
         SplitRequest { head: RequestHead { spec: &EXEC, ..split.head }, args: args.as_args() };
-    let replies =
-        run(shared, &exec, report, retry, reply_index).await.map_err(|error| match error {
-            Error::Indeterminate { .. } => {
-                outcome_unknown(&shared.node.network, spec, "the read was not confirmed")
-            }
-            error => error,
-        })?;
+    let replies = run(shared, &exec, report, retry, caller).await.map_err(|error| match error {
+        Error::Indeterminate { .. } => {
+            outcome_unknown(&shared.node.network, spec, "the read was not confirmed")
+        }
+        error => error,
+    })?;
     if has_parts {
         return Ok(replies);
     }
@@ -268,11 +282,12 @@ impl Transaction<'_, '_> {
         if let Some(keys) = overdue
             && !std::mem::replace(&mut self.has_waited, true)
         {
-            return Ok(Some(Obstacle::Blocked(keys.clone(), None)));
+            let reason = (self.caller == CommitCaller::Batch).then_some(WaitReason::Overloaded);
+            return Ok(Some(Obstacle::Blocked(keys.clone(), reason)));
         }
         let began_ms = clock::boot_millis();
         let mut phase = CommitPhase::Preparing;
-        let (mut obstacle, mut has_reply, mut was_delayed) = (None, true, false);
+        let (mut obstacle, mut has_reply, mut delayed) = (None, true, Vec::new());
         loop {
             let outcome = match phase {
                 CommitPhase::Preparing | CommitPhase::Deciding => {
@@ -290,7 +305,7 @@ impl Transaction<'_, '_> {
                         StepOutcome::Accepted
                     }
                     Ok(None)
-                        if self.may_have_lost(attempt)
+                        if self.may_have_lost(attempt, &[attempt.header.anchor])
                             || clock::boot_millis() >= began_ms + DECISION_TRUSTED_MS =>
                     {
                         self.release(attempt);
@@ -306,7 +321,9 @@ impl Transaction<'_, '_> {
                     match self.sender.finish(FinishAction::Apply, &attempt.header, slots).await {
                         Ok(()) => StepOutcome::Accepted,
                         Err((slot, reason)) => {
-                            was_delayed = true;
+                            if delayed.is_empty() {
+                                delayed.clone_from(slots);
+                            }
                             self.back_off(slot, &reason).await?
                         }
                     }
@@ -320,7 +337,7 @@ impl Transaction<'_, '_> {
                     self.sender.forget(&attempt.header);
                     return match has_reply {
                         // A slot that has lost its intent confirms APPLY too.
-                        _ if was_delayed && self.may_have_lost(attempt) => {
+                        _ if self.may_have_lost(attempt, &delayed) => {
                             Err(self.unknown("a node has failed, and may have lost its part"))
                         }
                         true => Ok(None),
@@ -446,11 +463,10 @@ impl Transaction<'_, '_> {
     /// Sends RELEASE in a task of its own, so that the transaction waits for no slow owner.
     fn release(&self, attempt: &Attempt) {
         let mut slots = attempt.participants.clone();
-        if self.has_waited {
-            slots.extend(attempt.decided.iter().map(|key| self.slots[*key]));
-            slots.sort_unstable();
-            slots.dedup();
-        }
+        // DECIDE may have places in the queues of its slots.
+        slots.extend(attempt.decided.iter().map(|key| self.slots[*key]));
+        slots.sort_unstable();
+        slots.dedup();
         let (node, worker) = (Arc::clone(&self.shared.node), Rc::clone(&self.shared.worker));
         let header = attempt.header;
         tokio::task::spawn_local(async move {
@@ -479,6 +495,9 @@ impl Transaction<'_, '_> {
         let wait_ms = self.shared.node.settings.initial.forward_timeout_ms / 4;
         loop {
             if let Some(reason) = reason.take() {
+                if self.caller == CommitCaller::Batch {
+                    return Err(reason.error(&self.shared.node.network, slot));
+                }
                 self.retry.wait(slot, &reason).await?;
             }
             let view = self.shared.node.topology.view();
@@ -514,9 +533,16 @@ impl Transaction<'_, '_> {
         }
     }
 
-    /// Returns whether some slot may have lost confirmed records since an attempt began.
-    fn may_have_lost(&self, attempt: &Attempt) -> bool {
-        self.shared.node.durability.replication.may_have_lost_writes_since(attempt.header.topology)
+    /// Returns whether one of `slots` may have lost confirmed records since an attempt began. That is so if it has started again empty, or
+    /// has failed over to an asynchronous replica.
+    fn may_have_lost(&self, attempt: &Attempt, slots: &[Slot]) -> bool {
+        let node = &self.shared.node;
+        slots.iter().any(|&slot| {
+            let (view, epoch) = (node.topology.view(), attempt.view.epoch(slot));
+            view.began(slot) > epoch
+                || view.has_failed_since(slot, epoch)
+                    && node.durability.replication.may_lose_writes_in_failover()
+        })
     }
 
     fn unknown(&self, reason: &str) -> Error {

@@ -15,6 +15,7 @@ use bytes::BytesMut;
 
 use super::backpressure::{self, SendWindow};
 use super::owners::check_outages;
+use super::pipeline;
 use super::response::change;
 use super::{offload, outbox, split};
 use crate::exec::call::{Call, NotRun};
@@ -62,10 +63,16 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
 /// [retries](retry) it.
 fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order();
-    if order.is_ready() {
-        // The counter is read before the attempts, so that a change during an attempt causes a retry.
-        shared.tried_at(change(&shared.node));
-        order.advance(&mut LocalExecutor { shared });
+    loop {
+        if order.is_ready() {
+            // The counter is read before the attempts, so that a change during an attempt causes a retry.
+            shared.tried_at(change(&shared.node));
+            order.advance(&mut LocalExecutor { shared });
+        }
+        if !order.is_backlog_due() {
+            break;
+        }
+        pipeline::start_next(shared, &mut order, |command| spawn(shared, command, 0));
     }
     let newly_stalled = order.take_newly_stalled();
     drop(order);

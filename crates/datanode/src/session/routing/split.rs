@@ -19,7 +19,7 @@ use bytes::BytesMut;
 
 pub(crate) use self::request::SplitRequest;
 use super::backpressure::{SendPermit, wait_for_window};
-use super::commit;
+use super::commit::{self, CommitCaller};
 use super::large_reply;
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
@@ -172,9 +172,10 @@ async fn run_request(
     target: ReplyTarget,
     mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
+    let caller = target.index().map_or(CommitCaller::Barrier, CommitCaller::Client);
     if needs_commit(split.head.spec) && target.deduplicated_index().is_none() {
         drop(permit);
-        return Box::pin(commit::run(shared, split, report, retry, target.index())).await;
+        return Box::pin(commit::run(shared, split, report, retry, caller)).await;
     }
     for _ in 0..STAMPED_ATTEMPTS_MAX {
         match run_at_owners(shared, split, report, retry, target, permit.take()).await {
@@ -184,7 +185,7 @@ async fn run_request(
             outcome => return outcome,
         }
     }
-    Box::pin(commit::read(shared, split, report, retry, target.index())).await
+    Box::pin(commit::read(shared, split, report, retry, caller)).await
 }
 
 /// Sends each owner its part of a command, and tries again until all parts have run.

@@ -170,7 +170,12 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let had_pop = routing.has_queued_pop.get() && !order.is_empty();
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
     let length = request.length();
+    let is_ordered = shared.is_ordered();
+    // The first command of a pipeline waits for the others too, so that they can form a batch.
+    let needs_backlog = order.needs_backlog(slots, is_ordered)
+        || is_ordered && request.is_followed && slots.len() == 1 && !head.db.is_unsharded();
     if let [slot] = slots[..]
+        && !needs_backlog
         && !shared.redirects(head.db)
     {
         let route =
@@ -186,14 +191,16 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     }
     let mut bytes = BytesMut::new();
     request.write(&mut bytes);
-    let ready = order.wait(PendingCommand {
+    let command = PendingCommand {
         reply_index,
         head,
         slots: slots.into(),
         request: bytes.into(),
         arrival_ms,
-    });
-    if let Some(command) = ready {
+    };
+    if needs_backlog {
+        order.backlog.push(command);
+    } else if let Some(command) = order.wait(command) {
         forward::spawn(shared, command, 0);
     }
 }

@@ -1,7 +1,10 @@
 use annulet_ring::Slot;
 
 use crate::value::{ByteStrings, List, ListEdit};
-use crate::{CommitAttempt, Db, Effect, Entries, KeyLock, Keyspace, LedgerRecord, TransactionId, UnixMillis, WatchToken};
+use crate::{
+    CommitAttempt, Db, Effect, Entries, KeyLock, Keyspace, LedgerRecord, TransactionId, UnixMillis,
+    WatchToken,
+};
 
 const NOW: UnixMillis = UnixMillis(1_000_000);
 const DB: Db = Db::new(0).unwrap();
@@ -14,7 +17,10 @@ fn slot() -> Slot {
 }
 
 fn push(entries: &mut Entries<'_>, element: &[u8]) {
-    entries.edit::<List>(NOW, DB, KEY).unwrap().apply(ListEdit::PushBack(ByteStrings::Given(&[element])));
+    entries
+        .edit::<List>(NOW, DB, KEY)
+        .unwrap()
+        .apply(ListEdit::PushBack(ByteStrings::Given(&[element])));
 }
 
 fn length(entries: &mut Entries<'_>, now: UnixMillis) -> Option<usize> {
@@ -26,9 +32,16 @@ fn prepare(entries: &mut Entries<'_>) {
     entries.begin_trial();
     push(entries, b"new");
     let effects = entries.end_trial(NOW);
-    let attempt = CommitAttempt { id: ID, topology: 3, arrival: 4, anchor: Slot::FIRST, patience_ms: 5 };
+    let attempt =
+        CommitAttempt { id: ID, topology: 3, arrival: 4, anchor: Slot::FIRST, patience_ms: 5 };
     let locks = [KeyLock::new(Some(KEY), true)].into();
-    entries.open_ledger_record(LedgerRecord { attempt, is_slow: false, locks, payload: b"note".into(), effects });
+    entries.open_ledger_record(LedgerRecord {
+        attempt,
+        is_slow: false,
+        locks,
+        payload: b"note".into(),
+        effects,
+    });
 }
 
 #[test]
@@ -76,7 +89,8 @@ fn locks_conflict_by_key_and_by_mode() {
     let mut guard = keyspace.lock(slot());
     prepare(&mut guard.entries());
     guard.entries().join_queue(9, false, &[KeyLock::new(Some(OTHER), false)]);
-    let rivals = |key, is_exclusive| Vec::from_iter(guard.rivals(&[KeyLock::new(key, is_exclusive)]));
+    let rivals =
+        |key, is_exclusive| Vec::from_iter(guard.rivals(&[KeyLock::new(key, is_exclusive)]));
     assert_eq!(rivals(Some(KEY), false), [(4, true)]);
     assert_eq!(rivals(Some(OTHER), false), []);
     assert_eq!(rivals(Some(OTHER), true), [(9, false)]);
