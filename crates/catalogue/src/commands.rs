@@ -2,7 +2,7 @@
 //! (crates/commands/tests/catalogue): change nothing here.
 
 use crate::keys::Keys;
-use crate::route::{CommandRoute, MergePolicy, Route, TWO, reads, writes};
+use crate::route::{CommandRoute, Route, TWO, reads, writes};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[CommandRoute] = &[
@@ -106,7 +106,7 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     writes("debug", Keys::None, Route::Anywhere, &[]),
     writes("decr", Keys::At(1), Route::Owner, &[]),
     writes("decrby", Keys::At(1), Route::Owner, &[]),
-    writes("del", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    writes("del", Keys::Every { first: 1, step: 1 }, Route::OwnerOrClientPort, &["request_policy:multi_shard", "response_policy:agg_sum"]),
     writes("delex", Keys::At(1), Route::Owner, &[]),
     writes("delifeq", Keys::At(1), Route::Owner, &[]),
     reads("digest", Keys::At(1), Route::Owner, &[]),
@@ -119,7 +119,7 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     writes("evalsha", Keys::Counted(2), Route::Owner, &[]),
     reads("evalsha_ro", Keys::Counted(2), Route::Owner, &[]),
     writes("exec", Keys::None, Route::Connection, &[]),
-    reads("exists", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    reads("exists", Keys::Every { first: 1, step: 1 }, Route::OwnerOrClientPort, &["request_policy:multi_shard", "response_policy:agg_sum"]),
     writes("expire", Keys::At(1), Route::Owner, &[]),
     writes("expireat", Keys::At(1), Route::Owner, &[]),
     reads("expiretime", Keys::At(1), Route::Owner, &[]),
@@ -219,7 +219,7 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     reads("memory|purge", Keys::None, Route::Anywhere, &["request_policy:all_shards", "response_policy:all_succeeded"]),
     reads("memory|stats", Keys::None, Route::Anywhere, &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     reads("memory|usage", Keys::At(2), Route::Owner, &[]),
-    reads("mget", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Values), &["request_policy:multi_shard"]),
+    reads("mget", Keys::Every { first: 1, step: 1 }, Route::OwnerOrClientPort, &["request_policy:multi_shard"]),
     writes("migrate", Keys::At(3), Route::Owner, &["nondeterministic_output"]),
     reads("module", Keys::None, Route::Anywhere, &[]),
     reads("module|help", Keys::None, Route::Anywhere, &[]),
@@ -229,7 +229,7 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     writes("module|unload", Keys::None, Route::Anywhere, &[]),
     writes("monitor", Keys::None, Route::Connection, &[]),
     writes("move", Keys::At(1), Route::Owner, &[]),
-    writes("mset", Keys::Every { first: 1, step: 2 }, Route::Owners(MergePolicy::Ok), &["request_policy:multi_shard", "response_policy:all_succeeded"]),
+    writes("mset", Keys::Every { first: 1, step: 2 }, Route::OwnerOrClientPort, &["request_policy:multi_shard", "response_policy:all_succeeded"]),
     writes("msetex", Keys::CountedPairs, Route::Owner, &[]),
     writes("msetnx", Keys::Every { first: 1, step: 2 }, Route::Owner, &[]),
     writes("multi", Keys::None, Route::Connection, &[]),
@@ -329,10 +329,10 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     writes("swapdb", Keys::None, Route::Anywhere, &[]),
     writes("sync", Keys::None, Route::Connection, &[]),
     reads("time", Keys::None, Route::Anywhere, &["nondeterministic_output"]),
-    reads("touch", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    reads("touch", Keys::Every { first: 1, step: 1 }, Route::OwnerOrClientPort, &["request_policy:multi_shard", "response_policy:agg_sum"]),
     reads("ttl", Keys::At(1), Route::Owner, &["nondeterministic_output"]),
     reads("type", Keys::At(1), Route::Owner, &[]),
-    writes("unlink", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    writes("unlink", Keys::Every { first: 1, step: 1 }, Route::OwnerOrClientPort, &["request_policy:multi_shard", "response_policy:agg_sum"]),
     writes("unsubscribe", Keys::None, Route::Connection, &[]),
     writes("unwatch", Keys::None, Route::Connection, &[]),
     reads("wait", Keys::None, Route::Waiting, &["request_policy:all_shards", "response_policy:agg_min"]),

@@ -10,4 +10,4 @@ mod route;
 pub use flags::Flags;
 pub use keys::{ArgList, KeyPositions, Keys};
 pub use names::{NameIndex, buckets, is_subcommand};
-pub use route::{CommandRoute, MergePolicy, Route, find, find_name};
+pub use route::{CommandRoute, Route, find, find_name};

@@ -27,8 +27,6 @@ pub enum Route {
     Owner,
     /// The owner of the command's keys if they are in one slot, and otherwise any node on its client port.
     OwnerOrClientPort,
-    /// The owners of the command's keys, each for those that it owns. Their replies are merged.
-    Owners(MergePolicy),
     /// Any node can run the command.
     Anywhere,
     /// The command is about all keys, as DBSIZE. Any node can run it on its client port, where it covers the whole cluster.
@@ -37,17 +35,6 @@ pub enum Route {
     Waiting,
     /// The node of this connection: the command reads or changes the connection itself.
     Connection,
-}
-
-/// How the replies of the parts of a command become one reply.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MergePolicy {
-    /// Integers that are added.
-    Sum,
-    /// `+OK` when every part said so.
-    Ok,
-    /// Arrays with one element per key, put together in the order of the request's keys.
-    Values,
 }
 
 /// Two keys, without flags: routing needs their positions only.

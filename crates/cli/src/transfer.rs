@@ -1,5 +1,6 @@
 //! What `backup`, `restore`, `import` and `export` share. They are clients of one DataNode (docs/decisions/0057).
 
+pub(crate) mod all_slots;
 pub(crate) mod aof;
 pub(crate) mod args;
 pub(crate) mod compression;

@@ -10,9 +10,8 @@ async fn main() -> Result<(), Error> {
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
     let client = Client::connect(address).await?;
 
-    // The hash tag puts both keys into one slot.
-    let title = "{page:7}title";
-    let revision = "{page:7}revision";
+    let title = "page:7:title";
+    let revision = "page:7:revision";
     client.pipeline().set(title, "welcome").set(revision, "1").exec().await?;
 
     let results = loop {

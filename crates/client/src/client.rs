@@ -8,12 +8,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_catalogue::MergePolicy;
 use annulet_ring::{DATABASES, Slot};
 use tokio::sync::watch;
 
 use crate::addresses::{Addresses, apply_urls};
-use crate::command::{CommandRequests, EncodedCommand, SlotRequest};
+use crate::command::{CommandRequests, EncodedCommand};
 use crate::options::Options;
 use crate::reply_channel::{self, CancelOutcome, ReplyFuture};
 use crate::router::{Request, Target};
@@ -105,9 +104,8 @@ impl Client {
         self.run(Command::from_args(args)).await
     }
 
-    /// Runs a command. In a sharded database, a command whose keys are in several slots is split, if the replies can be merged:
-    /// MGET, MSET, DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not. SINTER, BITOP, COPY and the other commands that
-    /// only read their sources go to a client port, whose node fetches the values.
+    /// Runs a command. In a sharded database, MGET, MSET, DEL, UNLINK, EXISTS and TOUCH with keys in several slots go to a client port,
+    /// whose node runs them atomically. So do SINTER, BITOP, COPY and the other commands that only read their sources.
     ///
     /// A blocking command, such as BLPOP, waits on a connection of its own, for its own timeout plus that of the client.
     /// Dropping its future closes that connection and ends the wait, but an element that the node pops before it notices is
@@ -128,9 +126,6 @@ impl Client {
         let database = self.shared.database_slot();
         match self.requests(command, database)? {
             CommandRequests::One(target, encoded) => self.request(target, encoded, database).await,
-            CommandRequests::Split { parts, keys, merge } => {
-                self.split(parts, keys, merge, database).await
-            }
             // Boxed, to keep the futures of all other commands small.
             CommandRequests::Blocking(request) => Box::pin(self.run_blocking(request)).await,
         }
@@ -243,42 +238,6 @@ impl Client {
         Err(Error::TimedOut { after, sent, waiting_for })
     }
 
-    /// Runs the parts of a command concurrently and merges their replies.
-    async fn split(
-        &self,
-        parts: Vec<SlotRequest>,
-        keys: usize,
-        merge: MergePolicy,
-        database: Option<Slot>,
-    ) -> Result<Value, Error> {
-        let reads = parts.iter().all(|part| part.encoded.access == crate::command::Access::Read);
-        let mut positions = Vec::with_capacity(parts.len());
-        let requests = parts.into_iter().map(|part| {
-            positions.push(part.positions);
-            (Target::Slot(part.slot), part.encoded)
-        });
-        let outcomes = self.run_all(requests.collect(), database).await;
-        let all = outcomes.len();
-        let ran = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-        let mut merged = MergedReply::new(merge, keys);
-        let mut failure: Option<Error> = None;
-        for (outcome, positions) in outcomes.into_iter().zip(positions) {
-            let Err(error) = outcome.and_then(|reply| merged.add(reply, &positions)) else {
-                continue;
-            };
-            // An error of a part that may have run is more important than one of a part that has not.
-            let says_more = |first: &Error| error.may_have_run() && !first.may_have_run();
-            if failure.as_ref().is_none_or(says_more) {
-                failure = Some(error);
-            }
-        }
-        match failure {
-            None => Ok(merged.finish()),
-            Some(error) if ran == 0 || reads => Err(error),
-            Some(error) => Err(Error::Partial { ran, parts: all, error: Box::new(error) }),
-        }
-    }
-
     /// Runs requests concurrently, with one timeout for all. Returns one outcome for each, in their order.
     ///
     /// The router keeps no order between a request without a slot and those for other targets, so they wait for each other.
@@ -330,45 +289,6 @@ impl fmt::Debug for Client {
             .field("version", &topology.version())
             .field("timeout", &self.timeout)
             .finish_non_exhaustive()
-    }
-}
-
-/// The merged reply of a split command.
-enum MergedReply {
-    InOrder(Vec<Value>),
-    Sum(i64),
-    Status(Value),
-}
-
-impl MergedReply {
-    fn new(merge: MergePolicy, keys: usize) -> Self {
-        match merge {
-            MergePolicy::Values => Self::InOrder(vec![Value::Null; keys]),
-            MergePolicy::Sum => Self::Sum(0),
-            MergePolicy::Ok => Self::Status(Value::Null),
-        }
-    }
-
-    fn add(&mut self, reply: Value, positions: &[usize]) -> Result<(), Error> {
-        match (self, reply) {
-            (Self::InOrder(all), Value::Array(values)) if values.len() == positions.len() => {
-                for (value, position) in values.into_iter().zip(positions) {
-                    all[*position] = value;
-                }
-            }
-            (Self::Sum(sum), Value::Integer(number)) => *sum = sum.saturating_add(number),
-            (Self::Status(status), reply) => *status = reply,
-            (Self::InOrder(_) | Self::Sum(_), reply) => return Err(unexpected(&reply)),
-        }
-        Ok(())
-    }
-
-    fn finish(self) -> Value {
-        match self {
-            Self::InOrder(values) => Value::Array(values),
-            Self::Sum(sum) => Value::Integer(sum),
-            Self::Status(status) => status,
-        }
     }
 }
 

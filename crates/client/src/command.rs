@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::Error;
 use crate::reply::BULK_BYTES_MAX;
 
-pub(crate) use parse::{BlockingRequest, CommandRequests, NO_CLIENT_PORT, SlotRequest};
+pub(crate) use parse::{BlockingRequest, CommandRequests, NO_CLIENT_PORT};
 
 /// Room for `*<count>\r\n`, which is written when the number of arguments is known.
 const HEADER_BYTES: usize = 1 + 20 + 2;

@@ -40,17 +40,6 @@ pub enum Error {
         /// What the command was waiting for.
         waiting_for: String,
     },
-    /// A command was split over slots, and some parts ran while others did not. Repeating an `MSET` or `DEL` is safe.
-    #[error("the command ran for {ran} of its {parts} parts: {error}")]
-    Partial {
-        /// Number of parts that ran.
-        ran: usize,
-        /// Number of all parts.
-        parts: usize,
-        /// The error of one of the other parts: the first that may have run, or the first of all if none may have.
-        #[source]
-        error: Box<Error>,
-    },
     /// The server's answer is not a valid reply, or exceeds the limits. The command may have run.
     #[error("{node} sent an invalid RESP reply: {error}; is it a DataNode?")]
     BadReply {
@@ -66,7 +55,7 @@ pub enum Error {
         /// The reply, shortened.
         reply: String,
     },
-    /// The keys of the command are in several slots and it cannot be split; give them a common `{hash tag}`.
+    /// The keys of the command are in several slots, which it does not support; give them a common `{hash tag}`.
     #[error(
         "{command}: its keys are in several slots; give them a common {{hash tag}}, or use an unsharded database"
     )]
@@ -112,7 +101,6 @@ impl Error {
             Self::Server(error) => error.code == "INDETERMINATE",
             Self::TimedOut { sent, .. } => *sent,
             Self::Indeterminate { .. }
-            | Self::Partial { .. }
             | Self::BadReply { .. }
             | Self::UnexpectedReply { .. }
             | Self::Decode { .. }
@@ -135,11 +123,11 @@ impl Error {
         }
     }
 
-    /// Returns the error reply of the server, if that is the reason; for a split command, that of the part that failed.
+    /// Returns the error reply of the server, if that is the reason.
     pub fn server(&self) -> Option<&ServerError> {
         match self {
             Self::Server(error) => Some(error),
-            Self::Partial { error, .. } => error.server(),
+
             _ => None,
         }
     }

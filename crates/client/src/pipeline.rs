@@ -9,11 +9,10 @@ use crate::{Client, Command, Error, SetOptions, Slot, Value};
 
 /// A list of commands that are sent without waiting for each other's replies; made by [`Client::pipeline`].
 ///
-/// The replies have the order of the commands. Commands on one slot run in that order too; commands on different slots
-/// run concurrently. A command without keys, such as PUBLISH or FLUSHALL, keeps its place, which costs a round trip.
-/// Only [`Self::exec`] is atomic. A command that fails does not stop the others. In a sharded database, a command that
-/// reads across slots, such as SUNIONSTORE, keeps its place too. The keys of any other command must be in one slot; use
-/// [`Client::run`] for MGET and others that are split.
+/// The replies have the order of the commands. Commands on one slot run in that order too. **Commands on different slots run
+/// concurrently,** because each goes straight to its owner, so another client may see a later one before an earlier one. Use
+/// [`Self::exec`] if that matters. A command without keys, such as PUBLISH, or with keys in several slots, such as MSET, keeps its
+/// place, which costs a round trip. A command that fails does not stop the others.
 ///
 /// ```no_run
 /// # async fn example(client: annulet_client::Client) -> Result<(), annulet_client::Error> {
@@ -122,12 +121,11 @@ impl Pipeline {
         refused.into_iter().map(outcome).collect()
     }
 
-    /// Runs the commands as a transaction (MULTI and EXEC), and returns one result for each. As in Redis, a command that
+    /// Runs the commands as a transaction (MULTI and EXEC) on keys in any slots, and returns one result for each. As in Redis, a command that
     /// fails while the transaction runs does not undo the others. For a condition, see [`Client::watch_keys`].
     ///
     /// # Errors
-    /// [`Error::CrossSlot`] unless all keys are in one slot or in an unsharded database; see [`Error`] for the others. After
-    /// an error nothing has run, or, if [`Error::may_have_run`], possibly the whole transaction.
+    /// See [`Error`]. After an error nothing has run, or, if [`Error::may_have_run`], possibly the whole transaction.
     pub async fn exec(self) -> Result<Vec<Result<Value, Error>>, Error> {
         let span = self.client.batch_span("MULTI", &self.commands);
         traced(span, self.client.run_transaction(self.commands)).await
@@ -139,12 +137,10 @@ fn request(
     command: Command,
     database: Option<Slot>,
 ) -> Result<(Target, EncodedCommand), Error> {
-    let name = command.name();
     match client.requests(command, database)? {
         CommandRequests::One(target, encoded) => Ok((target, encoded)),
         CommandRequests::Blocking(request) => {
             Err(request.command.refused("it blocks; run it outside the pipeline"))
         }
-        CommandRequests::Split { .. } => Err(Error::CrossSlot { command: name }),
     }
 }

@@ -1,8 +1,6 @@
-//! Transactions on one slot or unsharded database, each on a dedicated connection.
+//! Transactions, each on a dedicated connection to a client port.
 //!
 //! The commands are sent after the reply to MULTI: if that were refused, they would run one by one.
-
-use annulet_catalogue::Keys;
 
 use crate::client::unexpected;
 use crate::pool::DedicatedConnection;
@@ -18,9 +16,6 @@ type CommandResults = Vec<Result<Value, Error>>;
 #[derive(Debug)]
 pub struct WatchedKeys {
     pub(crate) client: Client,
-    /// The slot of the database, if it was unsharded at the time of WATCH.
-    database: Option<Slot>,
-    slot: Option<Slot>,
     /// `None` after the transaction.
     connection: Option<DedicatedConnection>,
 }
@@ -30,7 +25,7 @@ impl Client {
     /// [`WatchedKeys::exec`].
     ///
     /// # Errors
-    /// [`Error::CrossSlot`] unless the keys are in one slot or in an unsharded database; see [`Error`] for the others.
+    /// See [`Error`].
     ///
     /// # Examples
     /// ```no_run
@@ -42,15 +37,14 @@ impl Client {
     ) -> Result<WatchedKeys, Error> {
         let watch = Command::new("WATCH").args(keys);
         watch.check()?;
-        let database = self.shared.database_slot();
-        let slot = watch.slot(Keys::Every { first: 1, step: 1 }, database)?;
+        let slot = self.shared.database_slot().or(watch.at(1).map(Slot::of_key));
         let connection = traced(self.command_span(&watch), async {
             let mut budget = RetryBudget::new(self.timeout);
             let (connection, reply) = self.checkout(Port::Client, slot, watch, &mut budget).await?;
             reply.into_result().map(|_| connection)
         })
         .await?;
-        Ok(WatchedKeys { client: self.clone(), database, slot, connection: Some(connection) })
+        Ok(WatchedKeys { client: self.clone(), connection: Some(connection) })
     }
 
     /// Runs a transaction without WATCH. It is sent again only when a reply says that it did not run.
@@ -58,20 +52,14 @@ impl Client {
         &self,
         commands: Vec<Command>,
     ) -> Result<CommandResults, Error> {
-        let (port, slot) =
-            match (transaction_slot(None, None, &commands), self.shared.database_slot()) {
-                // If the database has just become sharded, the client port would split this transaction. The cluster port refuses it.
-                (Err(Error::CrossSlot { .. }), database @ Some(_)) => {
-                    (Port::Cluster, transaction_slot(database, None, &commands)?)
-                }
-                (slot, database) => (Port::Client, database.or(slot?)),
-            };
+        let first_slot = first_slot(&commands)?;
+        let slot = self.shared.database_slot().or(first_slot);
         let mut budget = RetryBudget::new(self.timeout);
         let permit = budget.prepare("other transactions", self.shared.pool.transactions.acquire());
         let _permit = permit.await?.map_err(|_| Error::Closed)?;
         loop {
             let (connection, reply) =
-                self.checkout(port, slot, Command::new("MULTI"), &mut budget).await?;
+                self.checkout(Port::Client, slot, Command::new("MULTI"), &mut budget).await?;
             reply.into_result()?;
             match budget.send(self.commit(connection, &commands)).await? {
                 Err(error) if is_transient(&error) => budget.back_off(error.to_string()).await?,
@@ -109,22 +97,12 @@ impl Client {
     }
 }
 
-/// Checks the commands, and returns the slot that they and the watched keys have in common. The client port would accept several
-/// slots, but not run them atomically. `database` is the slot of the client's database, if that database is unsharded.
-fn transaction_slot(
-    database: Option<Slot>,
-    watched: Option<Slot>,
-    commands: &[Command],
-) -> Result<Option<Slot>, Error> {
-    commands.iter().try_fold(watched, |common, command| {
+/// Checks the commands, and returns the slot of their first key. Its owner saves a round trip, but any node can run the transaction.
+fn first_slot(commands: &[Command]) -> Result<Option<Slot>, Error> {
+    commands.iter().try_fold(None, |first, command| {
         command.check()?;
-        let keys = command.shareable_route()?.keys;
-        match (common, command.slot(keys, database)?) {
-            (Some(common), Some(slot)) if common != slot => {
-                Err(Error::CrossSlot { command: "EXEC".to_owned() })
-            }
-            (common, slot) => Ok(common.or(slot)),
-        }
+        let mut keys = command.shareable_route()?.keys.positions(command);
+        Ok(first.or_else(|| command.at(keys.next()?).map(Slot::of_key)))
     })
 }
 
@@ -133,7 +111,7 @@ impl WatchedKeys {
     /// watched key has changed or the WATCH was lost with its node: watch and read the keys again.
     ///
     /// # Errors
-    /// See [`Pipeline::exec`]. The commands must be on the slot of the watched keys.
+    /// See [`Pipeline::exec`].
     pub async fn exec(mut self, pipeline: Pipeline) -> Result<Option<CommandResults>, Error> {
         self.exec_once(pipeline).await
     }
@@ -152,7 +130,7 @@ impl WatchedKeys {
         let Some(mut connection) = self.connection.take() else {
             return Err(multi.refused("a WATCH holds for one transaction; watch the keys again"));
         };
-        transaction_slot(self.database, self.slot, &pipeline.commands)?;
+        first_slot(&pipeline.commands)?;
         let mut budget = RetryBudget::new(self.client.timeout);
         let Ok(reply) = budget.prepare("the answer to MULTI", connection.call(multi)).await? else {
             return Ok(None);

@@ -17,7 +17,7 @@ mod dispatch;
 mod families;
 mod util;
 
-pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
+pub use annulet_catalogue::{Flags, KeyPositions, Keys};
 pub use annulet_resp::{OwnedArgs, split_line};
 pub use annulet_scripting::{LogLevel, Sha1};
 
@@ -49,8 +49,8 @@ pub use api::server::{
 };
 pub use api::session::{Session, SessionContext};
 pub use api::spec::{
-    Arity, BlockingSpec, ChannelKind, KeysRun, Outcome, PubSub, Run, SessionRun, SlotRun,
-    SlotSelection, SlotsCheck, Spec, Transaction,
+    Arity, BlockingSpec, ChannelKind, KeysRun, MergePolicy, Outcome, PubSub, Run, SessionRun,
+    SlotRun, SlotSelection, SlotsCheck, Spec, Transaction,
 };
 pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;

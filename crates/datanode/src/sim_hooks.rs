@@ -325,6 +325,7 @@ impl NodeInspector {
             ("promised bytes", stats::get(&node.migration.reserved_bytes)),
             ("bytes of logs", node.slots.keyspace().log_bytes() as u64),
             ("waiting commands", stats::get(&node.stats.waiting)),
+            ("intents of transactions", stats::get(&node.slots.transactions.open_intents)),
             ("held replies", node.durability.gate.waiter_count() as u64),
             ("bytes of replication backlog", node.durability.replication.lag_bytes()),
             ("bytes of pinned values", spill::pinned_bytes(&node.memory)),

@@ -155,10 +155,21 @@ impl<S> Keyspace<S> {
         self.shared.evicted_keys[kind as usize].load(Ordering::Relaxed)
     }
 
+    /// Returns whether writers have to wait until a backup has read some of the old values that its [dumps](crate::Entries::begin_dump) keep.
+    #[inline]
+    pub fn holds_writes_for_backup(&self, now: UnixMillis) -> bool {
+        self.shared.dump_usage.holds_writes(now)
+    }
+
+    /// Returns whether any slot has a dump.
+    pub fn has_dumps(&self) -> bool {
+        // Each dump holds a reference to the counter.
+        Arc::strong_count(&self.shared.dump_usage) > 1
+    }
+
     /// Drops the [dumps](crate::Entries::dump_chunk) that their clients have abandoned. Locks each slot if there is any dump.
     pub fn stop_idle_dumps(&self, now: UnixMillis) {
-        // Each dump holds a reference to the counter.
-        if Arc::strong_count(&self.shared.dump_usage) > 1 {
+        if self.has_dumps() {
             for mut guard in Slot::all().map(|slot| self.lock(slot)) {
                 if !guard.is_checked_out() {
                     guard.entries().stop_idle_dump(now);

@@ -43,6 +43,6 @@ pub use slot::{
     SlotOwnership, SpilledEntries, WatchToken, WriteStamps, WrongType,
 };
 pub use slot::{DatabaseFlushed, KeySize, split_effects, translate_effects};
-pub use slot::{DefragCursor, DefragStep, DumpAborted, DumpDecoder, DumpedEntry};
+pub use slot::{DefragCursor, DefragStep, DumpDecoder, DumpError, DumpedEntry};
 pub use slot::{KeyEvent, KeySampler, KeyState, KeyUse, SAMPLED_KEY_BYTES_MAX};
 pub use table::DetachedEntries;

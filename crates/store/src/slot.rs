@@ -50,7 +50,7 @@ pub use access_report::AccessSweep;
 pub use checkout::OwnedEntries;
 pub use database_copy::{DatabaseFlushed, KeySize, split_effects, translate_effects};
 pub use defrag::{DefragCursor, DefragStep};
-pub use dump::{DumpAborted, DumpDecoder, DumpedEntry};
+pub use dump::{DumpDecoder, DumpError, DumpedEntry};
 pub use edit::{CollectionEditor, WrongType};
 pub use entries::Entries;
 pub use expiry::ExpiryProgress;

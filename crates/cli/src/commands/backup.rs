@@ -1,15 +1,19 @@
-//! `annulet backup`: writes the databases to one RDB file, slot by slot, with DUMPSLOT.
+//! `annulet backup`: writes the databases to one RDB file, with DUMPSLOT.
+//!
+//! One transaction begins the dumps of all slots, so the sharded databases are saved as they were at one moment. If one of those dumps
+//! fails, all begin again. Each unsharded database has one dump, and its own moment.
 
+use std::collections::{HashSet, VecDeque};
 use std::io::{self, BufReader, BufWriter, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use annulet_client::Value;
+use annulet_client::{ServerError, Value};
 use annulet_commands::{RdbDialect, RdbEncoder, printable, read_libraries};
 use annulet_net::clock;
-use annulet_ring::{SLOT_COUNT, Slot};
-use annulet_store::{Db, DumpDecoder};
+use annulet_ring::Slot;
+use annulet_store::{Db, DumpDecoder, DumpedEntry};
 use tempfile::NamedTempFile;
 
 use crate::error::{CliError, CliResult, cannot_write};
@@ -18,14 +22,15 @@ use crate::transfer::args::{BackupArgs, ServerKind};
 use crate::transfer::databases;
 use crate::transfer::loss::ResetEpochSum;
 use crate::transfer::target::{MODE_CHANGED, Target};
-use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, functions};
+use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, info_field};
 
-/// The number of slots whose first chunks are requested together.
+/// The number of slots whose next chunks are requested together.
 const PIPELINE_SLOTS: usize = 32;
-/// How often the dump of one slot is begun.
+/// How often the dumps may fail while the topology stays the same and no other backup runs.
 const ATTEMPTS_MAX: u32 = 8;
 /// The pause before the second attempt. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
     let stop = StopRequest::listen("run the backup again")?;
@@ -66,28 +71,50 @@ struct BackupProgress<'a> {
     stop: &'a StopRequest,
 }
 
+/// The dump of one slot, which has more chunks.
+struct OpenDump<'a> {
+    key: &'a [u8],
+    cursor: Vec<u8>,
+    decoder: DumpDecoder,
+}
+
+/// Why an attempt to read some dumps has failed.
+enum AttemptError {
+    /// A node has answered with this error.
+    Refused(ServerError),
+    Fatal(CliError),
+}
+
+impl From<CliError> for AttemptError {
+    fn from(error: CliError) -> Self {
+        Self::Fatal(error)
+    }
+}
+
+/// Returns the cursor, the chunk and the urgent slots in a reply to DUMPSLOT.
+fn parse_reply(reply: &Value) -> Result<(&[u8], &[u8], &[Value]), AttemptError> {
+    match (reply, reply.as_elements()) {
+        (_, Some([Value::Bulk(cursor), Value::Bulk(chunk), Value::Array(urgent)])) => {
+            Ok((cursor, chunk, urgent))
+        }
+        (Value::Error(error), _) => Err(AttemptError::Refused(error.clone())),
+        _ => Err(malformed().into()),
+    }
+}
+
+fn malformed() -> CliError {
+    CliError::Failed(
+        "a reply to DUMPSLOT is malformed; use the version of annulet that the nodes run"
+            .to_owned(),
+    )
+}
+
+async fn topology_version(target: &mut Target) -> CliResult<Option<String>> {
+    Ok(info_field(&target.checked_info().await?, "annulet_topology_version").map(str::to_owned))
+}
+
 fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-fn dump_request(key: &[u8], cursor: &[u8]) -> Vec<Vec<u8>> {
-    vec![b"DUMPSLOT".to_vec(), key.to_vec(), cursor.to_vec()]
-}
-
-/// Returns a key of each slot, in the order of the slots.
-fn key_of_each_slot() -> Vec<Vec<u8>> {
-    let mut keys = vec![Vec::new(); SLOT_COUNT];
-    let mut missing = SLOT_COUNT;
-    for key in (0_u32..).map(|number| number.to_string().into_bytes()) {
-        let known = &mut keys[Slot::of_key(&key).index()];
-        if known.is_empty() {
-            (*known, missing) = (key, missing - 1);
-        }
-        if missing == 0 {
-            break;
-        }
-    }
-    keys
 }
 
 impl BackupFile {
@@ -138,102 +165,137 @@ impl BackupFile {
         // One dump has all sharded databases of its slot. An unsharded database is one slot.
         let (sharded, unsharded): (Vec<u8>, Vec<u8>) =
             target.databases.targets().into_iter().partition(|db| target.sharded.contains(*db));
-        let sharded = sharded.first().map(|db| (*db, key_of_each_slot()));
+        let sharded = sharded.first().map(|db| (*db, all_slots::keys()));
         let unsharded = unsharded.into_iter().map(|db| (db, vec![b"any".to_vec()]));
         for (db, keys) in sharded.into_iter().chain(unsharded) {
-            target.select(db);
-            target.send_queue().await?;
-            for keys in keys.chunks(PIPELINE_SLOTS) {
-                let requests = Vec::from_iter(keys.iter().map(|key| dump_request(key, b"0")));
-                for (key, reply) in keys.iter().zip(target.pipeline(&requests).await?) {
-                    self.write_slot(target, (db, key), reply, &mut progress).await?;
-                }
-            }
+            self.write_dumps(target, db, &keys, &mut progress).await?;
         }
         Ok(())
     }
 
-    /// Writes the slot of `key`, given the first reply. A dump that fails is taken out of the file, and begun again.
-    async fn write_slot(
+    /// Writes the slots of `keys` as they are at one moment. An attempt that fails is taken out of the file.
+    async fn write_dumps(
         &mut self,
         target: &mut Target,
-        (db, key): (u8, &[u8]),
-        mut reply: Value,
+        db: u8,
+        keys: &[Vec<u8>],
         progress: &mut BackupProgress<'_>,
     ) -> CliResult {
         let checkpoint = self.written;
-        let mut decoder = DumpDecoder::default();
-        let mut attempts = 1;
-        let is_sharded = target.sharded.contains(db);
-        let failed = |reason: &dyn std::fmt::Display| {
-            CliError::Failed(match is_sharded {
-                true => {
-                    format!("cannot read slot {}: {reason}", Slot::of_key(key))
-                }
-                false => format!("cannot read unsharded database {db}: {reason}"),
-            })
+        let what = match target.sharded.contains(db) {
+            true => "the sharded databases".to_owned(),
+            false => format!("unsharded database {db}"),
         };
+        let (mut attempts, mut pause) = (0, FIRST_PAUSE);
+        target.select(db);
+        let mut version = topology_version(target).await?;
         loop {
-            progress.stop.check()?;
-            let cursor: &[u8] = match (&reply, reply.as_elements()) {
-                (_, Some([Value::Bulk(cursor), Value::Bulk(chunk)])) => {
-                    let is_last = **cursor == *b"0";
-                    let entries = decoder.decode(chunk, is_last).map_err(|_| {
-                        failed(&"the reply is malformed; use the version of annulet that the nodes run")
-                    })?;
-                    for entry in entries {
-                        if entry.db.is_unsharded() == is_sharded {
-                            return Err(CliError::Failed(MODE_CHANGED.to_owned()));
-                        }
-                        let db = entry.db.number();
-                        // A slot may still hold keys from before a change of mode, which no client sees.
-                        if Db::select(db, target.sharded) != Some(entry.db)
-                            || target.databases.excludes(db.into())
-                        {
-                            continue;
-                        }
-                        let encoder = &mut self.written.encoder;
-                        let records = encoder.key(db, &entry.key, entry.expires_at, entry.value());
-                        self.append(&records.map_err(|reason| {
-                            let key = printable(&entry.key);
-                            CliError::Failed(format!(
-                                "cannot write the key '{key}' of database {db}: {reason}"
-                            ))
-                        })?)?;
-                        self.written.keys += 1;
-                    }
-                    let WriteCheckpoint { keys, bytes, .. } = self.written;
-                    let text = format!("{}, {}", count(keys, "key"), size(bytes));
-                    progress.reporter.show(keys, progress.total_keys, &text);
-                    if is_last {
-                        return Ok(());
-                    }
-                    cursor
-                }
-                (Value::Error(error), _)
-                    if attempts == ATTEMPTS_MAX
-                        && error.message.starts_with("The dump has ended") =>
-                {
-                    return Err(failed(&format!(
-                        "its dump was aborted {ATTEMPTS_MAX} times. Unless another backup runs, its large keys are written to and need too much memory meanwhile; pause their writers, or raise maxmemory"
-                    )));
-                }
-                (Value::Error(error), _) if attempts == ATTEMPTS_MAX || error.code == "ERR" => {
-                    return Err(failed(error));
-                }
-                (Value::Error(_), _) => {
-                    tokio::time::sleep(FIRST_PAUSE * (1 << (attempts - 1))).await;
-                    (self.written, decoder, attempts) =
-                        (checkpoint, DumpDecoder::default(), attempts + 1);
-                    let position = self.output.seek(SeekFrom::Start(checkpoint.bytes));
-                    position.map_err(|error| cannot_write(&self.path, &error))?;
-                    b"0"
-                }
-                _ => return Err(failed(&"unexpected reply")),
+            let error = match self.try_dumps(target, db, keys, progress).await {
+                Ok(()) => return Ok(()),
+                Err(AttemptError::Fatal(error)) => return Err(error),
+                Err(AttemptError::Refused(error)) => error,
             };
-            reply =
-                target.pipeline(&[dump_request(key, cursor)]).await?.pop().unwrap_or(Value::Null);
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+            let before = std::mem::replace(&mut version, topology_version(target).await?);
+            // A migration and another backup end by themselves.
+            attempts +=
+                u32::from(before == version && !error.message.starts_with("Another backup"));
+            if attempts == ATTEMPTS_MAX || ["ERR", "NOPERM"].contains(&&*error.code) {
+                return Err(CliError::Failed(
+                    match error.message.starts_with("The dump has ended") {
+                        true => format!(
+                            "cannot read {what}: the dump was aborted {ATTEMPTS_MAX} times. Unless keys were flushed, large keys are written to and need too much memory meanwhile; pause their writers, or raise maxmemory"
+                        ),
+                        false => format!("cannot read {what}: {error}"),
+                    },
+                ));
+            }
+            self.written = checkpoint;
+            let position = self.output.seek(SeekFrom::Start(checkpoint.bytes));
+            position.map_err(|error| cannot_write(&self.path, &error))?;
         }
+    }
+
+    /// Begins the dumps of the slots of `keys`, and writes all their chunks.
+    async fn try_dumps(
+        &mut self,
+        target: &mut Target,
+        db: u8,
+        keys: &[Vec<u8>],
+        progress: &mut BackupProgress<'_>,
+    ) -> Result<(), AttemptError> {
+        progress.stop.check()?;
+        target.call(db, "MULTI").await?;
+        let begun =
+            match all_slots::outcome(target.pipeline(&all_slots::transaction(keys, b"0")).await?) {
+                Value::Array(replies) if replies.len() == keys.len() => replies,
+                Value::Error(error) => return Err(AttemptError::Refused(error)),
+                _ => return Err(malformed().into()),
+            };
+        let mut open = VecDeque::new();
+        for (key, reply) in keys.iter().zip(&begun) {
+            let cursor = parse_reply(reply)?.0.to_vec();
+            open.extend((cursor != b"0").then(|| OpenDump {
+                key,
+                cursor,
+                decoder: DumpDecoder::default(),
+            }));
+        }
+        while !open.is_empty() {
+            let batch = Vec::from_iter(open.drain(..open.len().min(PIPELINE_SLOTS)));
+            let requests =
+                Vec::from_iter(batch.iter().map(|it| all_slots::request(it.key, &it.cursor)));
+            let mut urgent = HashSet::new();
+            for (mut dump, mut reply) in batch.into_iter().zip(target.pipeline(&requests).await?) {
+                loop {
+                    progress.stop.check()?;
+                    let (cursor, chunk, slots) = parse_reply(&reply)?;
+                    urgent.extend(slots.iter().filter_map(Value::as_integer));
+                    dump.cursor = cursor.to_vec();
+                    let entries =
+                        dump.decoder.decode(chunk, cursor == b"0").map_err(|_| malformed())?;
+                    entries.iter().try_for_each(|entry| self.write_entry(target, db, entry))?;
+                    // A large value is finished first, so that only one at a time is in memory.
+                    if !dump.decoder.is_within_entry() {
+                        break;
+                    }
+                    let next = target.pipeline(&[all_slots::request(dump.key, cursor)]).await?;
+                    reply = next.into_iter().next().unwrap_or(Value::Null);
+                }
+                if dump.cursor != b"0" {
+                    open.push_front(dump);
+                }
+            }
+            if !urgent.is_empty() {
+                open.make_contiguous()
+                    .sort_by_cached_key(|it| !urgent.contains(&Slot::of_key(it.key).get().into()));
+            }
+            let WriteCheckpoint { keys, bytes, .. } = self.written;
+            let text = format!("{}, {}", count(keys, "key"), size(bytes));
+            progress.reporter.show(keys, progress.total_keys, &text);
+        }
+        Ok(())
+    }
+
+    /// Writes an entry of a dump that was begun in the database `selected`.
+    fn write_entry(&mut self, target: &Target, selected: u8, entry: &DumpedEntry) -> CliResult {
+        if entry.db.is_unsharded() == target.sharded.contains(selected) {
+            return Err(CliError::Failed(MODE_CHANGED.to_owned()));
+        }
+        let db = entry.db.number();
+        // A slot may still hold keys from before a change of mode, which no client sees.
+        if Db::select(db, target.sharded) != Some(entry.db) || target.databases.excludes(db.into())
+        {
+            return Ok(());
+        }
+        let records = self.written.encoder.key(db, &entry.key, entry.expires_at, entry.value());
+        self.append(&records.map_err(|reason| {
+            let key = printable(&entry.key);
+            CliError::Failed(format!("cannot write the key '{key}' of database {db}: {reason}"))
+        })?)?;
+        self.written.keys += 1;
+        Ok(())
     }
 
     /// Writes the final version and the checksum, and syncs the file.

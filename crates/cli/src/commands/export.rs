@@ -37,6 +37,9 @@ const IDLE_MS: u64 = 1000;
 /// How many periods of [`IDLE_MS`] are tried. An expiring key looks like a write if another database has a key of its name.
 const IDLE_PERIODS_MAX: u32 = 3;
 
+/// The longest pauses of the writers at the end of `--once`, in milliseconds. Each is tried if the one before was too short.
+const PAUSES_MS: [u64; 3] = [5000, 15_000, 60_000];
+
 /// What the progress line shows.
 #[derive(Default)]
 struct ExportStatus {
@@ -102,7 +105,9 @@ impl Export<'_> {
         let mut attempt = Attempt::begin(servers).await?;
         self.status.borrow_mut().total_keys = attempt.source_counts().await?.iter().sum();
         self.catch_up(&mut attempt, 0).await?;
-        if !self.args.once {
+        if self.args.once {
+            self.finish_once(&mut attempt).await?;
+        } else {
             let following = "Following. To switch over: stop the application, press Ctrl-C, wait for the last line.";
             self.progress.borrow().print(&(attempt.keys.skipped.list() + following));
             while !self.stop.is_requested() {
@@ -143,6 +148,30 @@ impl Export<'_> {
         }
     }
 
+    /// Follows the cluster for [`IDLE_MS`], and returns the number of its writes. Without any, the target has no half of a transaction.
+    async fn late_writes(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult<u64> {
+        let writes = attempt.keys.writes;
+        attempt.await_transactions().await?;
+        self.catch_up(attempt, clock::boot_millis() + IDLE_MS).await?;
+        Ok(attempt.keys.writes - writes)
+    }
+
+    /// Makes the copy show one moment. If the application writes, it is paused for that.
+    async fn finish_once(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult {
+        if self.late_writes(attempt).await? == 0 {
+            return Ok(());
+        }
+        for pause_ms in PAUSES_MS {
+            attempt.keys.source.call(&["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"]).await?;
+            self.catch_up(attempt, clock::boot_millis() + 1).await?;
+            if self.late_writes(attempt).await? == 0 {
+                return attempt.keys.source.call(&["CLIENT", "UNPAUSE"]).await.map(drop);
+            }
+        }
+        attempt.keys.source.call(&["CLIENT", "UNPAUSE"]).await?;
+        Err(ExportError::fatal("the keys keep changing although the writers were paused; stop the application, or take a backup".to_owned()))
+    }
+
     /// Copies the last writes. Fails if the application still writes, or if the numbers of keys differ.
     async fn finish(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult {
         attempt.forget_functions();
@@ -150,9 +179,7 @@ impl Export<'_> {
         let mut problem = String::new();
         for _ in 0..IDLE_PERIODS_MAX {
             let counts = attempt.source_counts().await?;
-            let writes = attempt.keys.writes;
-            self.catch_up(attempt, clock::boot_millis() + IDLE_MS).await?;
-            problem = match attempt.keys.writes - writes {
+            problem = match self.late_writes(attempt).await? {
                 0 => match attempt.compare_counts(&counts).await? {
                     Some(difference) => difference,
                     None => return Ok(()),

@@ -22,7 +22,7 @@ pub enum Ttl {
 /// Every call fails with an [`Error`], which tells whether a write may have run.
 #[allow(clippy::missing_errors_doc)]
 impl Client {
-    /// DEL: deletes keys and returns how many existed. Keys in several slots are deleted concurrently.
+    /// DEL: deletes keys and returns how many existed. They are deleted atomically.
     pub async fn del<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -125,7 +125,7 @@ impl Client {
         self.run(options.command(key, value).arg("GET")).await.and_then(optional_bytes)
     }
 
-    /// MGET: returns one value for each key, in their order. Keys in several slots are read concurrently.
+    /// MGET: returns one value for each key, in their order. All are read at one moment.
     pub async fn mget<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -140,8 +140,7 @@ impl Client {
         }
     }
 
-    /// MSET: sets the value of each key. Keys in one slot are set atomically, the others concurrently;
-    /// [`Error::Partial`] means that only some were set.
+    /// MSET: sets the value of each key, atomically.
     pub async fn mset<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,

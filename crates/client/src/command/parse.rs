@@ -1,22 +1,19 @@
-//! Converts a command to requests: a single one, or one for each slot of its keys.
+//! Converts a command to a request, and finds where it has to be sent.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
-use annulet_catalogue::{CommandRoute, Keys, MergePolicy, Route};
+use annulet_catalogue::{CommandRoute, Keys, Route};
 use annulet_ring::Slot;
 
 use super::{Access, Command, EncodedCommand};
 use crate::Error;
 use crate::router::{Port, Target};
 
-/// The requests for a command.
+/// The request for a command.
 #[derive(Debug)]
 pub(crate) enum CommandRequests {
-    /// One request.
+    /// A request on a shared connection.
     One(Target, EncodedCommand),
-    /// One request per slot, and how to merge their replies.
-    Split { parts: Vec<SlotRequest>, keys: usize, merge: MergePolicy },
     /// A request that needs a connection of its own.
     Blocking(BlockingRequest),
 }
@@ -49,15 +46,6 @@ impl BlockingRequest {
     }
 }
 
-/// The part of a split command for one slot.
-#[derive(Debug)]
-pub(crate) struct SlotRequest {
-    pub(crate) slot: Slot,
-    pub(crate) encoded: EncodedCommand,
-    /// The indices of the part's keys among all keys of the command.
-    pub(crate) positions: Vec<usize>,
-}
-
 /// The properties of commands that neither Redis 7.2 nor annulet has.
 const UNKNOWN: CommandRoute =
     CommandRoute { name: "", keys: Keys::At(1), writes: true, route: Route::Owner, tips: &[] };
@@ -83,7 +71,6 @@ impl Command {
         // Commands without an owner, such as DBSIZE and PUBLISH, take the same route in both modes.
         let database = database.filter(|_| !matches!(known.route, Route::Whole | Route::Anywhere));
         let slot = match (self.slot(known.keys, database), known.route) {
-            (Err(_), Route::Owners(merge)) => return self.split(known.keys, access, merge),
             (Err(_), Route::OwnerOrClientPort) if has_client_port() => {
                 return Ok(CommandRequests::One(Target::Any(Port::Client), self.encode(access)));
             }
@@ -160,40 +147,5 @@ impl Command {
                 _ => 1,
             };
         }
-    }
-
-    /// Returns one request per slot, in the order in which the slots first occur; keys of one slot keep their order.
-    fn split(
-        self,
-        keys: Keys,
-        access: Access,
-        merge: MergePolicy,
-    ) -> Result<CommandRequests, Error> {
-        let stride = if let Keys::Every { step, .. } = keys { usize::from(step) } else { 1 };
-        if !(self.len() - 1).is_multiple_of(stride) {
-            return Err(self.refused("a key without a value; give it one value for each key"));
-        }
-        let name = self.at(0).unwrap_or_default();
-        let mut parts: Vec<(Slot, Command, Vec<usize>)> = Vec::new();
-        let mut part_of = HashMap::new();
-        let keys = keys.positions(&self);
-        for (position, at) in keys.clone().enumerate() {
-            let slot = Slot::of_key(self.at(at).unwrap_or_default());
-            let part = *part_of.entry(slot).or_insert_with(|| {
-                parts.push((slot, Command::new(name), Vec::new()));
-                parts.len() - 1
-            });
-            let (_, command, positions) = &mut parts[part];
-            for arg in (at..at + stride).filter_map(|at| self.at(at)) {
-                command.push(arg);
-            }
-            positions.push(position);
-        }
-        let parts = parts.into_iter().map(|(slot, command, positions)| SlotRequest {
-            slot,
-            encoded: command.encode(access),
-            positions,
-        });
-        Ok(CommandRequests::Split { parts: parts.collect(), keys: keys.len(), merge })
     }
 }

@@ -59,33 +59,21 @@ fn a_command_that_says_that_it_only_reads_is_believed() {
 }
 
 #[test]
-fn commands_that_read_across_slots_go_to_a_client_port() {
+fn commands_that_work_across_slots_go_to_a_client_port() {
     assert_eq!(target("SINTER a b"), (Target::Any(Port::Client), Access::Read));
+    assert_eq!(target("MGET a b"), (Target::Any(Port::Client), Access::Read));
+    assert_eq!(target("MSET a 1 b 2"), (Target::Any(Port::Client), Access::Write));
     assert_eq!(target("COPY a b"), (Target::Any(Port::Client), Access::Write));
     let without_port = command("SINTER a b").into_requests(None, || false);
     assert!(matches!(without_port, Err(Error::CrossSlot { .. })));
 }
 
 #[test]
-fn keys_in_several_slots_are_refused_unless_the_command_can_be_split() {
+fn keys_in_several_slots_are_refused_unless_a_client_port_takes_them() {
     for text in ["RENAME a b", "MSETNX a 1 b 2", "SMOVE a b m", "EVAL script 2 a b"] {
         let error = command(text).into_requests(None, || true).expect_err(text);
         assert!(matches!(error, Error::CrossSlot { .. }), "{text}: {error}");
     }
-}
-
-#[test]
-fn a_split_has_one_part_per_slot_and_keeps_the_order_in_each() {
-    let Ok(CommandRequests::Split { parts, keys, .. }) =
-        command("MSET {x}1 a {y}1 b {x}2 c {x}1 d").into_requests(None, || true)
-    else {
-        panic!("a split")
-    };
-    assert_eq!((parts.len(), keys), (2, 4));
-    assert_eq!(parts[0].positions, [0, 2, 3]);
-    let expected = command("MSET {x}1 a {x}2 c {x}1 d").encode(Access::Write).wire;
-    assert_eq!(parts[0].encoded.wire, expected);
-    assert_eq!(parts[1].slot, Slot::of_key(b"y"));
 }
 
 #[test]
@@ -95,8 +83,6 @@ fn what_would_disturb_a_shared_connection_is_refused_with_the_way_out() {
         assert!(error.to_string().contains("a Connection of"), "{text}: {error}");
         assert!(!error.may_have_run());
     }
-    let error = command("MSET a 1 b").into_requests(None, || true).expect_err("no value");
-    assert!(error.to_string().contains("a key without a value"), "{error}");
 }
 
 #[test]

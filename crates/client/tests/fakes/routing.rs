@@ -4,8 +4,7 @@ use annulet_client::{Client, Error};
 
 use crate::support::namenode::{change, whole};
 use crate::support::{
-    FakeNameNode, FakeNode, FakeResponse, HANG_GUARD, cluster_of, options, send, skip_time_when,
-    storing, until, wire,
+    FakeNameNode, FakeNode, FakeResponse, cluster_of, options, send, storing, until, wire,
 };
 
 /// Keys in the lower and in the upper half of the slots.
@@ -19,17 +18,16 @@ fn the_keys_of_these_tests_are_where_they_should_be() {
 }
 
 #[tokio::test]
-async fn every_command_goes_straight_to_its_owner_and_split_ones_to_each() {
+async fn every_command_goes_straight_to_its_owner() {
     let low = FakeNode::start(storing()).await;
     let high = FakeNode::start(storing()).await;
     let (_namenode, client) = cluster_of(&[&low, &high], options()).await;
-    client.mset([(HIGH, "2"), (LOW, "1")]).await.expect("both nodes");
-    let values = client.mget([LOW, "{b}none", HIGH, LOW]).await.expect("both nodes");
-    let values: Vec<_> = values.iter().map(|value| value.as_deref()).collect();
-    assert_eq!(values, [Some(&b"1"[..]), None, Some(b"2"), Some(b"1")]);
-    assert_eq!(client.del([LOW, HIGH, "{b}none"]).await.expect("both nodes"), 2);
-    assert_eq!(low.heard(), ["MSET a{b} 1", "MGET a{b} {b}none a{b}", "DEL a{b} {b}none"]);
-    assert_eq!(high.heard(), ["MSET foo 2", "MGET foo", "DEL foo"]);
+    client.set(HIGH, "2").await.expect("its owner");
+    client.mset([(LOW, "1"), ("{b}other", "3")]).await.expect("their owner");
+    let values = client.mget([LOW, "{b}none"]).await.expect("their owner");
+    assert_eq!(values, [Some("1".into()), None]);
+    assert_eq!(low.heard(), ["MSET a{b} 1 {b}other 3", "MGET a{b} {b}none"]);
+    assert_eq!(high.heard(), ["SET foo 2"]);
 }
 
 #[tokio::test]
@@ -41,38 +39,6 @@ async fn on_demand_only_the_nodes_that_are_used_are_connected_to() {
     assert_eq!((low.connections(), high.connections()), (0, 1));
     client.set(LOW, "1").await.expect("its owner");
     assert_eq!((low.connections(), high.connections()), (1, 1));
-}
-
-#[tokio::test]
-async fn a_split_write_that_fails_in_part_says_so() {
-    let low = FakeNode::start(storing()).await;
-    let high = FakeNode::start(|_| send("-OOM command not allowed\r\n")).await;
-    let (_namenode, client) = cluster_of(&[&low, &high], options()).await;
-    let error = client.mset([(LOW, "1"), (HIGH, "2")]).await.expect_err("one node is full");
-    assert!(matches!(error, Error::Partial { ran: 1, parts: 2, .. }), "{error}");
-    assert_eq!(error.server().map(|error| error.code.as_str()), Some("OOM"));
-    let error = client.mset([(HIGH, "2")]).await.expect_err("the node is full");
-    assert!(matches!(error, Error::Server(_)), "{error}");
-}
-
-#[tokio::test]
-async fn a_split_write_of_which_one_part_may_have_run_says_so_whatever_became_of_the_others() {
-    let high = FakeNode::start(|asked| match asked.text().as_str() {
-        "GET foo" => send("_\r\n"),
-        _ => FakeResponse::Reset(Vec::new()),
-    });
-    let high = high.await;
-    // Port 1 is closed.
-    let document = whole(1, &["127.0.0.1:1", &high.address]);
-    let namenode = FakeNameNode::start(&document).await;
-    let client = options().connect([&namenode.address]).await.expect("a cluster");
-    client.get(HIGH).await.expect("the connection stands");
-    // The part for the closed port times out after the other part has lost its connection.
-    let call = client.mset([(LOW, "1"), (HIGH, "2")]);
-    let outcome = skip_time_when(|| client.stats().indeterminate == 1, HANG_GUARD, call).await;
-    let error = outcome.expect_err("neither is sure");
-    assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
-    assert!(error.may_have_run());
 }
 
 #[tokio::test]

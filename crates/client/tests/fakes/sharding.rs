@@ -13,26 +13,35 @@ use crate::support::{
 
 /// Publishes a mode of database 0, and waits until the client knows it. The nodes get client ports that refuse connections.
 async fn set_mode(namenode: &FakeNameNode, client: &Client, is_sharded: bool) {
+    set_mode_and_client_port(namenode, client, is_sharded, "127.0.0.1:1").await;
+}
+
+async fn set_mode_and_client_port(
+    namenode: &FakeNameNode,
+    client: &Client,
+    is_sharded: bool,
+    port: &str,
+) {
     let known = client.topology();
     let nodes = Vec::from_iter(known.members().iter().map(|member| member.cluster.as_str()));
     let mut document = whole(known.version() + 1, &nodes);
     document["sharded_databases"] = if is_sharded { "all" } else { "none" }.into();
-    (0..nodes.len()).for_each(|index| document["members"][index]["client"] = "127.0.0.1:1".into());
+    (0..nodes.len()).for_each(|index| document["members"][index]["client"] = port.into());
     namenode.publish(&document, &document);
     until(|| client.topology().is_sharded(0) == is_sharded).await;
 }
 
 #[tokio::test]
-async fn commands_are_split_only_while_the_database_is_sharded() {
-    let low = FakeNode::start(storing()).await;
-    let high = FakeNode::start(storing()).await;
-    let (namenode, client) = cluster_of(&[&low, &high], options()).await;
-    for is_sharded in [false, true] {
-        set_mode(&namenode, &client, is_sharded).await;
-        client.cmd(["MSET", "a", "1", "b", "2"]).await.expect("the owners");
+async fn keys_in_several_slots_go_to_a_client_port_only_while_the_database_is_sharded() {
+    let owner = FakeNode::start(storing()).await;
+    let client_port = FakeNode::start(storing()).await;
+    let (namenode, client) = cluster_of(&[&owner], options()).await;
+    for (is_sharded, value) in [(false, "1"), (true, "2")] {
+        set_mode_and_client_port(&namenode, &client, is_sharded, &client_port.address).await;
+        client.cmd(["MSET", "a", value, "b", value]).await.expect("one node");
     }
-    assert_eq!(low.heard(), ["MSET a 1 b 2", "MSET b 2"]);
-    assert_eq!(high.heard(), ["MSET a 1"]);
+    assert_eq!(owner.heard(), ["MSET a 1 b 1"]);
+    assert_eq!(client_port.heard(), ["MSET a 2 b 2"]);
 }
 
 #[tokio::test]
@@ -66,19 +75,6 @@ async fn a_client_of_an_unsharded_database_follows_a_redirection_that_names_the_
     }
     assert_eq!(drained.heard(), ["SET a 1"]);
     assert_eq!(owner.heard(), ["SET a 1", "SET b 1"]);
-}
-
-#[tokio::test]
-async fn a_client_that_has_missed_the_switch_to_sharded_splits_no_transaction() {
-    let node = FakeNode::start(|asked| match asked.text().as_str() {
-        "EXEC" => send("-CROSSSLOT\r\n"),
-        _ => send("+OK\r\n"),
-    });
-    let node = node.await;
-    let (namenode, client) = cluster_of(&[&node], options()).await;
-    set_mode(&namenode, &client, false).await;
-    let results = client.pipeline().incr("a").incr("b").exec().await;
-    assert!(matches!(&results, Err(Error::Server(it)) if it.code == "CROSSSLOT"), "{results:?}");
 }
 
 #[tokio::test]

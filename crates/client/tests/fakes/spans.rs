@@ -23,7 +23,7 @@ async fn each_request_has_one_span_with_its_error_and_without_its_arguments() {
 
     client.set("private", "private").await.expect("stored");
     client.pipeline().get("private").cmd(["LLEN", "private"]).run().await;
-    client.pipeline().incr("a").incr("b").exec().await.expect_err("two slots");
+    client.pipeline().incr("a").cmd(["SELECT", "1"]).exec().await.expect_err("SELECT is refused");
 
     drop(guard);
     let mut log = String::new();
@@ -32,6 +32,9 @@ async fn each_request_has_one_span_with_its_error_and_without_its_arguments() {
     let [set, pipeline, transaction] = spans[..] else { panic!("{log}") };
     assert!(set.contains(r#"db.operation.name="SET""#) && !set.contains("error"), "{set}");
     assert!(pipeline.contains("batch.size=2 error.type=ERR "), "{pipeline}");
-    assert!(transaction.contains("MULTI") && transaction.contains("CROSSSLOT"), "{transaction}");
+    assert!(
+        transaction.contains("MULTI") && transaction.contains("error.type=ERR"),
+        "{transaction}"
+    );
     assert!(!log.contains("private"), "{log}");
 }

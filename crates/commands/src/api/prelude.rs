@@ -1,6 +1,6 @@
 //! What a command file needs, in one line.
 
-pub(crate) use annulet_catalogue::{Flags, Keys, MergePolicy};
+pub(crate) use annulet_catalogue::{Flags, Keys};
 pub(crate) use annulet_resp::{Args, Error, Reply, parse_integer, parse_usize, typed};
 pub(crate) use annulet_store::UnixMillis;
 
@@ -15,4 +15,6 @@ pub(crate) use crate::api::node_command::NodeCommand;
 pub(crate) use crate::api::partial_result::PartialResult;
 pub(crate) use crate::api::replay::DeadlineRule;
 pub(crate) use crate::api::session::SessionContext;
-pub(crate) use crate::api::spec::{Arity, BlockingSpec, Outcome, Run, SlotSelection, Spec};
+pub(crate) use crate::api::spec::{
+    Arity, BlockingSpec, MergePolicy, Outcome, Run, SlotSelection, Spec,
+};

@@ -1,6 +1,6 @@
 //! A row of the command table: how a command is called, which keys it touches, and what runs it.
 
-use annulet_catalogue::{Flags, Keys, MergePolicy};
+use annulet_catalogue::{Flags, Keys};
 use annulet_resp::{Args, Error, OwnedArgs, Reply};
 use annulet_store::Db;
 
@@ -384,4 +384,15 @@ impl Spec {
             (is_in(Group::Scripting), "scripting"),
         ]
     }
+}
+
+/// How the replies of the parts of a command become one reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MergePolicy {
+    /// Integers that are added.
+    Sum,
+    /// `+OK` when every part said so.
+    Ok,
+    /// Arrays with one element per key, put together in the order of the request's keys.
+    Values,
 }

@@ -13,7 +13,7 @@ const HEAD: &str = "\
 //! (crates/commands/tests/catalogue): change nothing here.
 
 use crate::keys::Keys;
-use crate::route::{CommandRoute, MergePolicy, Route, TWO, reads, writes};
+use crate::route::{CommandRoute, Route, TWO, reads, writes};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[CommandRoute] = &[
@@ -117,9 +117,7 @@ fn route(facts: &Facts) -> &'static str {
         return "Route::Waiting";
     }
     match facts.has("request_policy:multi_shard") {
-        true if facts.has("response_policy:agg_sum") => "Route::Owners(MergePolicy::Sum)",
-        true if facts.has("response_policy:all_succeeded") => "Route::Owners(MergePolicy::Ok)",
-        true => "Route::Owners(MergePolicy::Values)",
+        true => "Route::OwnerOrClientPort",
         false if !has_keys(facts) => "Route::Anywhere",
         false => "Route::Owner",
     }

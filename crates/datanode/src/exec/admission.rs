@@ -232,6 +232,14 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         {
             Err(stalled(Stall::Paused))
         }
+        // In every slot, because a write may evict keys of other slots.
+        Access::Run
+            if is_write
+                && node.slots.keyspace().holds_writes_for_backup(call.now)
+                && !call.is_finishing() =>
+        {
+            Err(stalled(Stall::Backup))
+        }
         Access::Run
             if guard.has_change_records()
                 && let Err(refusal) = check_log_and_replicas(node, call, guard) =>

@@ -122,7 +122,7 @@ pub(crate) fn note_stall(node: &Node, stall: Stall, owner: Option<NodeId>, since
         Stall::Promotion | Stall::TooFewReplicas | Stall::NoLease => CauseKind::Failover,
         Stall::Busy => CauseKind::Execution,
         Stall::LogBacklog | Stall::DiskFault => CauseKind::Disk,
-        Stall::Spill | Stall::Memory | Stall::ReplyRoom => CauseKind::Memory,
+        Stall::Spill | Stall::Memory | Stall::ReplyRoom | Stall::Backup => CauseKind::Memory,
         Stall::Subscribers => CauseKind::Subscribers,
         Stall::LeaseRecall => CauseKind::NearCache,
         Stall::KeyLock => CauseKind::KeyLock,

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use annulet_commands::{Flags, Group};
 use annulet_net::clock;
 use annulet_resp::Version;
-
 use annulet_store::{Db, UnixMillis};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
@@ -40,7 +39,6 @@ use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
 use crate::exec::call::Slots;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, slots_of};
-
 use crate::exec::run;
 use crate::exec::step::Step;
 use crate::gated::{Hold, ReplyState};

@@ -39,11 +39,13 @@ pub(crate) enum Stall {
     Memory = 15,
     /// A transaction across slots has locked one of the command's keys.
     KeyLock = 16,
+    /// A backup keeps so many old values that it has to read some of them first.
+    Backup = 17,
 }
 
 impl Stall {
     /// All stalls, in the order of their numbers.
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Migration,
         Self::Promotion,
         Self::Busy,
@@ -61,6 +63,7 @@ impl Stall {
         Self::ReplyRoom,
         Self::Memory,
         Self::KeyLock,
+        Self::Backup,
     ];
 
     /// Returns whether the stall ends without a repair. A command waits for such a stall beyond its deadline.
@@ -76,7 +79,8 @@ impl Stall {
             | Self::Subscribers
             | Self::LeaseRecall
             | Self::ReplyRoom
-            | Self::Memory => true,
+            | Self::Memory
+            | Self::Backup => true,
             Self::DiskFault
             | Self::ReplicaUnresponsive
             | Self::TooFewReplicas
@@ -105,6 +109,7 @@ impl Stall {
             Self::ReplyRoom => "reply_room",
             Self::Memory => "memory",
             Self::KeyLock => "key_lock",
+            Self::Backup => "backup",
         }
     }
 
@@ -127,6 +132,7 @@ impl Stall {
             Self::LeaseRecall => "waits for the near caches of other nodes to drop a key",
             Self::ReplyRoom => "waits for other clients to read their replies",
             Self::Memory => "waits for its owner to free memory",
+            Self::Backup => "waits for a backup to catch up",
             Self::KeyLock => "has a key that a transaction has locked; see \"annulet status\"",
             Self::ModeSwitch => {
                 "waits for the NameNode to finish switching the mode of this database"

@@ -58,6 +58,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut version = node.topology.view().version();
     let mut measured_bytes = 0;
     let mut last_seen_ms = BTreeMap::new();
+    let mut has_dumps = false;
     let mut access_reporter = AccessReporter::default();
     let mut largest_keys = LargestKeyScanner::default();
     let mut analysis = AnalysisDriver::default();
@@ -84,6 +85,11 @@ pub(crate) async fn run(node: Arc<Node>) {
         {
             expire_next = expire(&node, expire_next).await;
             last_activity = None;
+        }
+        // A writer may wait for a backup. One more wake-up follows the end of the last dump.
+        let had_dumps = std::mem::replace(&mut has_dumps, node.slots.keyspace().has_dumps());
+        if had_dumps || has_dumps {
+            node.slots.wake_waiting();
         }
         stale_replicas::drop_unneeded(&node);
         access_reporter.step(&node.memory);

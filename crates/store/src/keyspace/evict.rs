@@ -229,7 +229,7 @@ impl Evictor {
             };
             let mut entries = guard.entries();
             let next = self.examine(&mut entries, position, &mut round, |key| is_pinned(slot, key));
-            if entries.is_empty() && self.spills.is_none() {
+            if entries.is_empty() && self.spills.is_none() && !entries.metadata.has_dump() {
                 // The empty tables of all slots take megabytes, which a small cache needs for keys.
                 drop(entries.take_all(None));
             }

@@ -3,6 +3,9 @@
 //! A cursor goes through the scan positions. Before the first write to a key that the cursor has not reached, the dump clones its
 //! entry and sends the clone next. A slot has one dump at a time, which is independent of its export.
 //!
+//! A backup begins the dumps of the sharded databases in all slots at one moment, and then reads them one after the other. So these dumps
+//! are idle only if none of them is read. Writers [wait](DumpUsage::holds_writes) for them instead of making them exceed their limit.
+//!
 //! ```text
 //! chunks = entry...     a chunk ends after any piece
 //! entry  = [database u8][deadline u64, 0 for none][key][type u8][piece]...[0]
@@ -13,6 +16,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+
+use annulet_ring::Slot;
 
 use crate::entry::{Entry, SpilledValue, UnreadableValue, Value};
 use crate::log::CorruptEffects;
@@ -34,18 +40,28 @@ const SMALL_ENTRY_BYTES_MAX: u64 = 4096;
 const PIECE_BYTES: usize = 32 * 1024;
 /// A dump that has not been continued for this long is dropped, in milliseconds.
 const IDLE_MS_MAX: u64 = 30_000;
+/// A dump counts as being read for this many milliseconds after a chunk.
+const ACTIVE_MS: u64 = 2000;
+/// A dump of the sharded databases is urgent when it has kept this many bytes.
+const URGENT_BYTES: u64 = 256 * 1024;
 /// The memory of a changed key in the set, besides its bytes.
 const CHANGED_KEY_BYTES: u64 = 64;
 
-/// The dump cannot be continued, and has to start again: the slot has migrated or was flushed, another dump has begun, the dump was
-/// idle for 30 s, or it has exceeded its memory limit.
+/// Why a dump cannot begin or go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DumpAborted;
+pub enum DumpError {
+    /// The dump has to start again: the slot has migrated or was flushed, another dump has begun, the dump was idle for 30 s, or it has
+    /// exceeded its memory limit.
+    Aborted,
+    /// The dump would replace one that is being read.
+    Busy,
+}
 
 /// The state of the dump of one slot.
 pub(crate) struct SlotDump {
     kind: DbKind,
     began_at: UnixMillis,
+    /// When its last chunk was read. It is 0 before the first.
     continued_at: UnixMillis,
     /// The token that the next call must give. It changes with each chunk, so a repeated call cannot skip one.
     token: u64,
@@ -77,6 +93,25 @@ pub(crate) struct DumpUsage {
     bytes: AtomicU64,
     /// Whether a dump holds an exempt entry. One huge value alone must not make every dump fail.
     has_exempt: AtomicBool,
+    /// Writers wait while `bytes` exceeds this.
+    hold_bytes: AtomicU64,
+    /// When a dump of the sharded databases was last read, in Unix milliseconds.
+    continued_at: AtomicU64,
+    /// The slots whose dumps have become [urgent](URGENT_BYTES), and which the reader has not been told of.
+    urgent: Mutex<Vec<Slot>>,
+}
+
+impl DumpUsage {
+    /// Returns whether a backup is reading the sharded databases, and has to catch up before more old values are kept.
+    #[inline]
+    pub(crate) fn holds_writes(&self, now: UnixMillis) -> bool {
+        self.bytes.load(Relaxed) > self.hold_bytes.load(Relaxed)
+            && is_recent(UnixMillis(self.continued_at.load(Relaxed)), now)
+    }
+}
+
+fn is_recent(continued_at: UnixMillis, now: UnixMillis) -> bool {
+    now.0.abs_diff(continued_at.0) < ACTIVE_MS
 }
 
 /// The memory of one dump, as a part of that of all dumps of the keyspace.
@@ -134,6 +169,14 @@ impl Drop for DumpMemory {
 }
 
 impl SlotDump {
+    /// Returns when the dump was last read, or one that began with it.
+    fn used_at(&self) -> UnixMillis {
+        match self.kind {
+            DbKind::Sharded => UnixMillis(self.memory.total.continued_at.load(Relaxed)),
+            DbKind::Unsharded => self.continued_at,
+        }
+    }
+
     /// Queues a clone of an entry, of which `bytes` count. Returns false if they exceed the limit.
     fn hold(&mut self, entry: &Entry, is_of_block: bool, bytes: u64) -> bool {
         let mut held =
@@ -145,43 +188,68 @@ impl SlotDump {
 }
 
 impl Entries<'_> {
-    /// Appends the next chunk of a dump of all databases of one kind to `out`, for a [`DumpDecoder`]. `token` is 0 to begin,
-    /// then the result of the previous call; the result is 0 after the last chunk. A new dump is dropped when all dumps of the
-    /// keyspace take more than `bytes_max`. The chunk ends before a [spilled value](Self::spilled_for_dump) that is not pinned.
+    /// Begins a dump of all databases of one kind, and returns its token, or 0 if the slot is empty. The dump is dropped when all dumps of
+    /// the keyspace take more than `bytes_max`.
     ///
     /// # Errors
-    /// [`DumpAborted`] when `token` is not that of the slot's dump, or the dump exceeds the limit.
+    /// [`DumpError::Busy`].
+    pub fn begin_dump(
+        &mut self,
+        now: UnixMillis,
+        kind: DbKind,
+        bytes_max: u64,
+    ) -> Result<u64, DumpError> {
+        let usage = Arc::clone(&self.shared.dump_usage);
+        // In every slot, because a second backup must not leave dumps in the slots that the first has finished.
+        let has_backup =
+            kind == DbKind::Sharded && is_recent(UnixMillis(usage.continued_at.load(Relaxed)), now);
+        if has_backup || self.metadata.dump().is_some_and(|it| is_recent(it.used_at(), now)) {
+            return Err(DumpError::Busy);
+        }
+        self.stop_dump();
+        if self.is_empty() {
+            return Ok(0);
+        }
+        usage.hold_bytes.store(bytes_max / 2, Relaxed);
+        let token = self.random(now).max(1);
+        self.metadata.set_dump(Box::new(SlotDump {
+            kind,
+            began_at: now,
+            continued_at: UnixMillis(0),
+            token,
+            cursor: 0,
+            changed: BTreeSet::new(),
+            queue: VecDeque::new(),
+            sent: None,
+            memory: DumpMemory { bytes: 0, has_exempt: false, total: usage, total_max: bytes_max },
+        }));
+        Ok(token)
+    }
+
+    /// Appends the next chunk of a dump to `out`, for a [`DumpDecoder`]. `token` is the result of the previous call, or of
+    /// [`begin_dump`](Self::begin_dump). The result is 0 after the last chunk. A chunk ends before a
+    /// [spilled value](Self::spilled_for_dump) that is not pinned, and after an entry that an earlier chunk has begun.
+    ///
+    /// # Errors
+    /// [`DumpError::Aborted`] when `token` is not that of the slot's dump, or the dump exceeds the limit.
     pub fn dump_chunk(
         &mut self,
         now: UnixMillis,
         kind: DbKind,
         token: u64,
-        bytes_max: u64,
         out: &mut Vec<u8>,
-    ) -> Result<u64, DumpAborted> {
+    ) -> Result<u64, DumpError> {
         debug_assert!(!self.metadata.has_undo(), "uncommitted writes must not be sent");
-        let mut dump = match token {
-            0 => Box::new(SlotDump {
-                kind,
-                began_at: now,
-                continued_at: now,
-                token,
-                cursor: 0,
-                changed: BTreeSet::new(),
-                queue: VecDeque::new(),
-                sent: None,
-                memory: DumpMemory {
-                    bytes: 0,
-                    has_exempt: false,
-                    total: Arc::clone(&self.shared.dump_usage),
-                    total_max: bytes_max,
-                },
-            }),
-            _ if self.metadata.dump().is_some_and(|it| (it.token, it.kind) == (token, kind)) => {
-                self.metadata.take_dump().ok_or(DumpAborted)?
-            }
-            _ => return Err(DumpAborted),
-        };
+        if self.metadata.dump().is_none_or(|it| (it.token, it.kind) != (token, kind)) {
+            return Err(DumpError::Aborted);
+        }
+        let mut dump = self.metadata.take_dump().ok_or(DumpError::Aborted)?;
+        if kind == DbKind::Sharded {
+            // Each dump holds a reference, and so does the keyspace. The backup is over on this node if the last dump ends here.
+            let is_last = Arc::strong_count(&dump.memory.total) == 2;
+            self.shared.dump_usage.continued_at.store(if is_last { 0 } else { now.0 }, Relaxed);
+        }
+        let is_within_entry = dump.sent.is_some();
         let end = out.len() + CHUNK_BYTES_MAX;
         let mut blocks = 0;
         while out.len() < end && blocks < CHUNK_BLOCKS_MAX {
@@ -192,7 +260,7 @@ impl Entries<'_> {
                     let bytes = entry.allocated_bytes();
                     held.entry = entry;
                     if !dump.memory.count(held, bytes) {
-                        return Err(DumpAborted);
+                        return Err(DumpError::Aborted);
                     }
                 }
                 if held.entry.is_compressed() {
@@ -202,11 +270,14 @@ impl Entries<'_> {
                 if let Some(held) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
                     dump.memory.release(&held);
                     self.discard(Some(held.entry));
+                    if is_within_entry {
+                        break;
+                    }
                 }
             } else if dump.cursor < SCAN_POSITIONS && !self.is_empty() {
                 if !self.dump_block(&mut dump, out) {
                     // Its clones share their values with the table, so they are quick to free.
-                    return Err(DumpAborted);
+                    return Err(DumpError::Aborted);
                 }
                 blocks += 1;
             } else {
@@ -215,9 +286,18 @@ impl Entries<'_> {
         }
         let token = self.random(now).max(1);
         (dump.token, dump.continued_at) = (token, now);
-        self.stop_dump();
+        if kind == DbKind::Sharded {
+            self.shared.dump_usage.continued_at.store(now.0, Relaxed);
+        }
         self.metadata.set_dump(dump);
         Ok(token)
+    }
+
+    /// Takes the slots of the keyspace whose dumps keep many old values, so that they should be read next.
+    pub fn take_urgent_dumps(&self) -> Vec<Slot> {
+        std::mem::take(
+            &mut self.shared.dump_usage.urgent.lock().unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     /// Returns the spilled values that the next chunk of the dump with this token has to send.
@@ -283,9 +363,11 @@ impl Entries<'_> {
         let index = self.find(db, key);
         let current = removed.or_else(|| self.tables.get(index?));
         let Some(dump) = self.metadata.dump_mut() else { return };
-        if db.kind() != dump.kind {
+        // A key that has expired is of no use in a backup, and no writer could be slowed down for it.
+        if db.kind() != dump.kind || removed.is_some_and(|it| it.is_expired(dump.used_at())) {
             return;
         }
+        let was_urgent = dump.memory.bytes >= URGENT_BYTES;
         let fits = if position < dump.cursor {
             let mut block = dump.queue.iter_mut().take_while(|held| held.is_of_block);
             block.find(|held| held.entry.db() == db && held.entry.key() == key).is_none_or(|held| {
@@ -299,6 +381,13 @@ impl Entries<'_> {
         } else {
             true
         };
+        if dump.kind == DbKind::Sharded && !was_urgent && dump.memory.bytes >= URGENT_BYTES {
+            let mut urgent =
+                dump.memory.total.urgent.lock().unwrap_or_else(PoisonError::into_inner);
+            if !urgent.contains(&self.slot) {
+                urgent.push(self.slot);
+            }
+        }
         if !fits {
             self.stop_dump();
         }
@@ -306,7 +395,8 @@ impl Entries<'_> {
 
     /// Drops the slot's dump if its client has not continued it for 30 s.
     pub(crate) fn stop_idle_dump(&mut self, now: UnixMillis) {
-        if self.metadata.dump().is_some_and(|it| now.0.abs_diff(it.continued_at.0) > IDLE_MS_MAX) {
+        let idle_ms = |dump: &SlotDump| now.0.abs_diff(dump.used_at().max(dump.began_at).0);
+        if self.metadata.dump().is_some_and(|it| idle_ms(it) > IDLE_MS_MAX) {
             self.stop_dump();
         }
     }
@@ -400,6 +490,11 @@ impl DumpDecoder {
             self.read_piece(&mut reader, &mut entries).ok_or(CorruptEffects { offset })?;
         }
         Ok(entries)
+    }
+
+    /// Returns whether the last chunk has ended within an entry.
+    pub fn is_within_entry(&self) -> bool {
+        self.partial.is_some()
     }
 
     fn read_piece(

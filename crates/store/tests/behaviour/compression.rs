@@ -240,12 +240,11 @@ fn exports_dumps_and_defragmentation_keep_the_plain_bytes() {
     assert_eq!(exported(entries), plain);
     let mut dumped = crate::Contents::new();
     let mut decoder = DumpDecoder::default();
-    let mut token = Some(0);
+    let mut token = entries.begin_dump(NOW, DbKind::Sharded, u64::MAX).ok();
     while let Some(previous) = token {
         let mut chunk = Vec::new();
-        token =
-            Some(entries.dump_chunk(NOW, DbKind::Sharded, previous, u64::MAX, &mut chunk).unwrap())
-                .filter(|it| *it != 0);
+        token = Some(entries.dump_chunk(NOW, DbKind::Sharded, previous, &mut chunk).unwrap())
+            .filter(|it| *it != 0);
         // The dump keeps the entry and its dictionary.
         entries.remove(NOW, db(0), &key(6));
         for entry in decoder.decode(&chunk, token.is_none()).unwrap() {

@@ -230,11 +230,11 @@ fn a_dump_shows_the_spilled_values_of_its_first_moment() {
     node.spill(entries);
     let mut decoder = DumpDecoder::default();
     let mut dumped = Vec::new();
-    let mut token = 0;
+    let mut token = entries.begin_dump(DAWN, DbKind::Sharded, u64::MAX).unwrap();
     for round in 0.. {
         let _pins: Vec<_> = entries.spilled_for_dump(token).iter().map(SpilledValue::pin).collect();
         let mut chunk = Vec::new();
-        token = entries.dump_chunk(DAWN, DbKind::Sharded, token, u64::MAX, &mut chunk).unwrap();
+        token = entries.dump_chunk(DAWN, DbKind::Sharded, token, &mut chunk).unwrap();
         dumped.extend(decoder.decode(&chunk, token == 0).unwrap());
         if token == 0 {
             break;

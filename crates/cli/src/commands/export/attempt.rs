@@ -9,6 +9,7 @@ use super::libraries;
 use super::link::{ExportResult, Link};
 use super::servers::{InfoBaseline, Servers, check_clocks};
 use crate::output::count;
+use crate::transfer::all_slots;
 use crate::transfer::target::KeyCounts;
 
 /// How often both sides are checked during a scan, in milliseconds. That also keeps all connections from being closed as idle.
@@ -111,6 +112,21 @@ impl<'s, 'a> Attempt<'s, 'a> {
         let keys = Vec::from_iter(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
         for keys in keys.chunks(BATCH_KEYS) {
             self.keys.copy(db, target_db, keys).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the transactions across slots that are under way. The keys that one has yet to change have sent no invalidation.
+    pub(super) async fn await_transactions(&mut self) -> ExportResult {
+        let (source, requests) =
+            (&mut self.keys.source, all_slots::transaction(&all_slots::keys(), b"WAIT"));
+        for (db, _) in &self.followed {
+            source.select(*db).await?;
+            source.call(&["MULTI"]).await?;
+            let reply = all_slots::outcome(source.pipeline(&requests).await?);
+            if !matches!(reply, Value::Array(_)) {
+                return Err(source.unexpected(&"DUMPSLOT", &reply));
+            }
         }
         Ok(())
     }

@@ -1,16 +1,21 @@
 //! DUMPSLOT key cursor
 //!
-//! Returns the next cursor and a chunk of the keys that lie in the slot of `key`, in all sharded databases. If the selected
-//! database is unsharded, it returns the keys of that database instead. Begin with the cursor 0, and end when it is 0 again. The chunks together show the
-//! moment of the first call. `annulet backup` decodes them; their format may change with annulet's version.
+//! Returns the next cursor, a chunk of the keys that lie in the slot of `key` in all sharded databases, and the slots that should be read
+//! next. If the selected database is unsharded, it returns the keys of that database instead. The cursor 0 only begins the dump, which ends
+//! when the cursor is 0 again. The chunks together show the moment of the first call, and a transaction can begin many dumps at one moment.
+//! The cursor `WAIT` only waits for the transactions that have locked keys in the slot.
+//! `annulet backup` decodes the chunks; their format may change with annulet's version.
 //!
 //! > DUMPSLOT greeting 0
 //! 1) "0"
 //! 2) ""
+//! 3) (empty array)
+//! > DUMPSLOT greeting WAIT
+//! OK
 //! > DUMPSLOT greeting 7
 //! (error) TRYAGAIN The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. Begin again with cursor 0
 
-use annulet_store::DumpAborted;
+use annulet_store::DumpError;
 
 use crate::api::context::unreadable;
 use crate::api::prelude::*;
@@ -27,7 +32,6 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::KEYSPACE)
         .and(Flags::DANGEROUS)
         .and(Flags::NO_SCRIPT)
-        .and(Flags::NO_MULTI)
         .and(Flags::READS_UNNAMED_KEYS)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
@@ -40,29 +44,46 @@ const MAXMEMORY_SHARE: u64 = 8;
 const DUMP_LIMIT_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    // The caller has waited for the key locks of the whole slot.
+    if args.at(2).eq_ignore_ascii_case(b"wait") {
+        reply.ok();
+        return Ok(());
+    }
     let cursor = str::from_utf8(args.at(2)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(Error::NotAnInteger)?;
-    if cx.nested().is_ok() {
-        return Err(Error::other("ERR DUMPSLOT cannot run in a script or transaction"));
-    }
-    let now = cx.now();
-    let kind = cx.db().kind();
-    let mut chunk = Vec::new();
-    let bytes_max =
-        DUMP_LIMIT_BYTES_MIN.max(cx.maxmemory() / MAXMEMORY_SHARE).min(cx.temporary_bytes_max());
-    let spilled = cx.slot_of(args.at(1)).spilled_for_dump(cursor);
-    let _pins = cx.pin(spilled)?;
-    if let Some(error) = cx.slot_of(args.at(1)).unreadable_in_dump(cursor) {
-        return Err(unreadable(error));
-    }
-    let next = cx.slot_of(args.at(1)).dump_chunk(now, kind, cursor, bytes_max, &mut chunk);
-    let next = next.map_err(|DumpAborted| Error::TryAgain {
-        reason: "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
-                 Begin again with cursor 0"
+    let (key, now, kind) = (args.at(1), cx.now(), cx.db().kind());
+    let (mut chunk, mut urgent) = (Vec::new(), Vec::new());
+    let next = if cursor == 0 {
+        let bytes_max = DUMP_LIMIT_BYTES_MIN
+            .max(cx.maxmemory() / MAXMEMORY_SHARE)
+            .min(cx.temporary_bytes_max());
+        cx.slot_of(key).begin_dump(now, kind, bytes_max)
+    } else {
+        if cx.nested().is_ok() {
+            return Err(Error::other("ERR a transaction can only begin a dump"));
+        }
+        let spilled = cx.slot_of(key).spilled_for_dump(cursor);
+        let _pins = cx.pin(spilled)?;
+        if let Some(error) = cx.slot_of(key).unreadable_in_dump(cursor) {
+            return Err(unreadable(error));
+        }
+        if !cx.db().is_unsharded() {
+            urgent = cx.slot_of(key).take_urgent_dumps();
+        }
+        cx.slot_of(key).dump_chunk(now, kind, cursor, &mut chunk)
+    };
+    let next = next.map_err(|error| Error::TryAgain {
+        reason: match error {
+DumpError::Aborted => "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
+                 Begin again with cursor 0",
+DumpError::Busy => "Another backup is running",
+}
             .to_owned(),
     })?;
-    reply.array(2);
+    reply.array(3);
     reply.bulk(next.to_string().as_bytes());
     reply.bulk(&chunk);
+    reply.array(urgent.len());
+    urgent.iter().for_each(|slot| reply.integer(slot.get().into()));
     Ok(())
 }

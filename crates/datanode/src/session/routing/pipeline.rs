@@ -100,7 +100,7 @@ fn is_batchable(command: &PendingCommand, first: &PendingCommand) -> bool {
         && (db, version) == (first.head.db, first.head.version)
         && matches!(spec.run, Run::Keys(_) | Run::Split { .. })
         && !spec.runs_other_commands()
-        && !spec.flags.contains(Flags::NO_MULTI)
+        && !spec.flags.intersects(Flags::NO_MULTI.and(Flags::READS_UNNAMED_KEYS))
 }
 
 /// Chooses how the first commands of a backlog run, by the round trips that they would need without a transaction.

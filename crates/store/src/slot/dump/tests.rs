@@ -70,8 +70,14 @@ fn with_entries(seed: u64, test: impl FnOnce(&mut Entries<'_>)) {
     assert!(!entries.shared.dump_usage.has_exempt.load(Relaxed));
 }
 
-fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpAborted> {
-    entries.dump_chunk(NOW, DbKind::Unsharded, token, 300_000, &mut Vec::new())
+fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpError> {
+    entries.dump_chunk(NOW, DbKind::Unsharded, token, &mut Vec::new())
+}
+
+/// Begins a dump, and reads its first chunk.
+fn begin(entries: &mut Entries<'_>) -> u64 {
+    let token = entries.begin_dump(NOW, DbKind::Unsharded, 300_000).unwrap();
+    chunk(entries, token).unwrap()
 }
 
 #[test]
@@ -81,10 +87,10 @@ fn a_dump_has_each_entry_once_and_as_it_was_at_the_beginning() {
             let expected = content(entries);
             let mut dumped = Content::new();
             let mut decoder = DumpDecoder::default();
-            let mut token = 0;
+            let mut token = entries.begin_dump(NOW, DB.kind(), u64::MAX).unwrap();
             for round in 0.. {
                 let mut out = Vec::new();
-                token = entries.dump_chunk(NOW, DB.kind(), token, u64::MAX, &mut out).unwrap();
+                token = entries.dump_chunk(NOW, DB.kind(), token, &mut out).unwrap();
                 assert!(out.len() < 2 * CHUNK_BYTES_MAX);
                 for entry in decoder.decode(&out, token == 0).unwrap() {
                     let state = (entry.expires_at, elements(entry.value()));
@@ -118,7 +124,9 @@ fn a_dump_has_each_entry_once_and_as_it_was_at_the_beginning() {
 fn a_dump_that_cannot_be_complete_is_aborted() {
     let causes: [fn(&mut Entries<'_>, u64); 6] = [
         |entries, token| _ = chunk(entries, token),
-        |entries, _| _ = chunk(entries, 0),
+        |entries, _| {
+            _ = entries.begin_dump(UnixMillis(NOW.0 + ACTIVE_MS), DbKind::Unsharded, 300_000)
+        },
         |entries, _| entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX + 1)),
         |entries, _| (0..KEYS).for_each(|number| write(entries, number * 16 + 15)),
         |entries, _| drop(entries.detach()),
@@ -126,11 +134,11 @@ fn a_dump_that_cannot_be_complete_is_aborted() {
     ];
     for cause in causes {
         with_entries(1, |entries| {
-            let token = chunk(entries, 0).unwrap();
+            let token = begin(entries);
             entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX));
             let token = chunk(entries, token).unwrap();
             cause(entries, token);
-            assert_eq!(chunk(entries, token), Err(DumpAborted));
+            assert_eq!(chunk(entries, token), Err(DumpError::Aborted));
         });
     }
 }
@@ -156,10 +164,49 @@ fn the_dumps_of_a_keyspace_keep_one_old_value_beyond_their_limit() {
             let entries = &mut guard.entries();
             (0..keys).for_each(|key| entries.put(NOW, db, &key.to_le_bytes(), &[0; 1000], None));
             push(entries, db, b"large", 1000);
-            let token = chunk(entries, 0).unwrap();
+            let token = begin(entries);
             write(entries, db, b"large");
             chunk(entries, token).is_ok()
         });
         assert_eq!(survives, [true, false, false]);
     }
+}
+
+#[test]
+fn a_backup_that_falls_behind_holds_the_writers_and_learns_which_slot_to_read() {
+    let keyspace = Keyspace::new(1, |_| ());
+    let (db, kind) = (Db::default(), DbKind::Sharded);
+    let [quiet, busy] = [b"{a}", b"{b}"].map(|tag| Slot::of_key(tag));
+    let fill = |slot, tag: &str| {
+        let mut guard = keyspace.lock(slot);
+        (0..600).for_each(|key| {
+            guard.entries().put(NOW, db, format!("{tag}{key}").as_bytes(), &[0; 1000], None)
+        });
+    };
+    let begin = |slot, now| keyspace.lock(slot).entries().begin_dump(now, kind, 1_000_000);
+    let read = |slot, token| {
+        keyspace.lock(slot).entries().dump_chunk(NOW, kind, token, &mut Vec::new()).unwrap()
+    };
+    fill(quiet, "{a}");
+    fill(busy, "{b}");
+    let [mut first, mut second] = [quiet, busy].map(|slot| begin(slot, NOW).unwrap());
+    first = read(quiet, first);
+    assert_eq!(begin(Slot::FIRST, NOW), Err(DumpError::Busy));
+    assert!(!keyspace.holds_writes_for_backup(NOW));
+
+    fill(busy, "{b}");
+    assert!(keyspace.holds_writes_for_backup(NOW));
+    assert!(
+        !keyspace.holds_writes_for_backup(UnixMillis(NOW.0 + ACTIVE_MS)),
+        "the backup may have gone"
+    );
+    assert_eq!(keyspace.lock(quiet).entries().take_urgent_dumps(), [busy]);
+    while second != 0 {
+        second = read(busy, second);
+    }
+    assert!(!keyspace.holds_writes_for_backup(NOW));
+    while first != 0 {
+        first = read(quiet, first);
+    }
+    assert_eq!(begin(Slot::FIRST, NOW), Ok(0), "the next backup need not wait");
 }
