@@ -106,7 +106,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 28] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -132,6 +132,9 @@ impl Mutant {
         Self::M45,
         Self::M91,
         Self::M92,
+        Self::M100,
+        Self::M102,
+        Self::M103,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

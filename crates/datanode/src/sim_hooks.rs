@@ -13,12 +13,15 @@ use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::protection::ProtectedSlots;
 use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
+use annulet_commands::{Flags, visit_requests};
 use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::value::{Stream, StreamId};
-use annulet_store::{Db, Effect, SlotGuard, UnixMillis, Value};
+use annulet_store::{Db, Effect, SlotGuard, TransactionId, UnixMillis, Value};
 
+use crate::exec::call::Call;
+use crate::exec::step::{FinishAction, Step};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::state::stats;
@@ -28,7 +31,9 @@ thread_local! {
     static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
     static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
     static HAS_SMALL_WINDOWS: Cell<bool> = const { Cell::new(false) };
-    /// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
+    /// The commands that PREPARE has run on trial, by attempt and slot.
+static PREPARED: RefCell<BTreeMap<(TransactionId, Slot), Vec<[Vec<u8>; 3]>>> = const { RefCell::new(BTreeMap::new()) };
+/// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
     static STALE_OFFSETS: RefCell<BTreeMap<u32, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -76,27 +81,51 @@ pub(crate) fn sequences(guards: &mut [SlotGuard<'_, SlotRole>]) -> Vec<u64> {
 }
 
 /// Notes a command that has run, under the slot's lock. `before` is the number of the slot's latest effect before it.
-pub(crate) fn ran(
-    node: &Node,
-    guard: &mut SlotGuard<'_, SlotRole>,
-    before: u64,
-    db: Db,
-    write: bool,
-    args: Args<'_>,
-) {
-    let arg = |index| args.get(index).unwrap_or_default().to_vec();
+pub(crate) fn ran(node: &Node, guard: &mut SlotGuard<'_, SlotRole>, before: u64, call: &Call<'_>) {
+    let words =
+        |args: Args<'_>| [0, 1, 2].map(|index| args.get(index).unwrap_or_default().to_vec());
+    let (slot, after) = (guard.slot(), guard.entries().sequence());
     let ran = ExecutedCommand {
         at: sim::elapsed(),
         process: (sim::host(), sim::boot_number()),
         node: node.topology.me(),
-        slot: guard.slot(),
+        slot,
         epoch: guard.companion().epoch(),
-        db,
-        write,
-        sequence: (before, guard.entries().sequence()),
-        args: [arg(0), arg(1), arg(2)],
+        db: call.db,
+        write: call.spec.is_write(),
+        sequence: (before, after),
+        args: words(call.args),
     };
-    RAN.with_borrow_mut(|all| all.push(ran));
+    let mut nested = Vec::new();
+    if call.spec.flags.contains(Flags::TRANSACTION_PARTS) {
+        visit_requests(call.args, |args| {
+            if args.get(1).is_some_and(|key| call.db.slot_of(key) == slot) {
+                nested.push(words(args));
+            }
+            true
+        });
+    }
+    // The commands of a transaction across slots count when they take effect.
+    let effective =
+        PREPARED.with_borrow_mut(|prepared| match call.step.filter(|_| after != before) {
+            Some(Step::Prepare { attempt, .. }) => {
+                prepared.insert((attempt.id, slot), nested);
+                Vec::new()
+            }
+            Some(Step::Decide { .. }) => nested,
+            Some(Step::Finish { action: FinishAction::Apply, attempt, .. }) => {
+                prepared.get(&(attempt.id, slot)).cloned().unwrap_or_default()
+            }
+            _ => Vec::new(),
+        });
+    RAN.with_borrow_mut(|all| {
+        all.push(ran.clone());
+        all.extend(effective.into_iter().map(|args| ExecutedCommand {
+            args,
+            sequence: (after, after),
+            ..ran.clone()
+        }));
+    });
 }
 
 /// What each side of a migration reports when a batch is complete.

@@ -273,6 +273,8 @@ impl Wire {
         let mut fields = header.strip_prefix(b"RES").expect("a RES frame");
         let count = fields.get_u16_le();
         let id = fields.get_u64_le();
+        // The tick depends on time.
+        self.bytes(8).await;
         let mut table = Vec::new();
         let mut replies = Vec::new();
         let cells = self.bytes(4 * usize::from(count)).await;
@@ -391,8 +393,8 @@ async fn while_there_is_room_all_commands_of_a_client_wait_even_when_it_leaves()
     let member = Member::new();
     let mut waiting = Wire::to(&member.client).await;
     waiting.send(&[CLOSED, CLOSED, OPEN, CLOSED].concat()).await;
-    member.waits(3).await;
-    assert_eq!(member.node.stats.waiting_bytes(), 3 * CLOSED.len() as u64);
+    member.waits(4).await;
+    assert_eq!(member.node.stats.waiting_bytes(), (3 * CLOSED.len() + OPEN.len()) as u64);
     drop(waiting);
     // What was sent before the link closed still runs, once.
     member.thaw();

@@ -7,6 +7,8 @@ import math
 import random
 import threading
 import traceback
+from collections.abc import Callable
+from typing import Any
 
 from .. import Failed, require
 from . import from_unix, now
@@ -44,12 +46,16 @@ redis.call('DECRBY', KEYS[1], ARGV[1])
 redis.call('INCRBY', KEYS[2], ARGV[1])
 return redis.call('RPUSH', KEYS[3], ARGV[2])
 """
-READ_LEDGER_SCRIPT = "return {redis.call('LRANGE', KEYS[1], 0, -1), redis.call('MGET', unpack(KEYS, 2))}"
 
 
 def accounts_of(key):
-    """Returns the names of the accounts that belong to a ledger. They share its hash tag."""
+    """Returns the names of the accounts that belong to a ledger. They share its hash tag, if it has one."""
     return [f"{key.name}:{number}" for number in range(ACCOUNTS)]
+
+
+def is_spread(key: Key) -> bool:
+    """Returns whether the accounts of a ledger are in different slots of a sharded database."""
+    return not key.name.startswith("{")
 
 
 def as_count(value):
@@ -77,11 +83,18 @@ def read_command(workload, key):
     """Returns the command that reads the whole state of a key, and the function that converts its result for the checker."""
     if workload in ("append", "queue"):
         return ["LRANGE", key.name, 0, -1], unchanged
-    if workload == "transfer":
-        return ["EVAL", READ_LEDGER_SCRIPT, 1 + ACCOUNTS, key.name, *accounts_of(key)], lambda it: [it[0], as_balances(it[1])]
     if workload == "deadline":
         return ["PEXPIRETIME", key.name], as_deadline
     return ["GET", key.name], {"counter": as_count, "register": unchanged, "cache": without_padding, "lock": bool, "expiry": bool}[workload]
+
+
+def final_read(workload: str, key: Key) -> tuple[list[list[object]], Callable[[Any], object]]:
+    """Returns the commands whose last reply is the final state of a key, and the function that converts that reply."""
+    if workload == "transfer":
+        commands = [["MULTI"], ["LRANGE", key.name, 0, -1], ["MGET", *accounts_of(key)], ["EXEC"]]
+        return commands, lambda it: [it[0], as_balances(it[1])]
+    command, convert = read_command(workload, key)
+    return [command], convert
 
 
 class Client:
@@ -131,7 +144,7 @@ class Client:
         source, target = self._random.sample(range(ACCOUNTS), 2)
         amount = self._random.randint(1, 9)
         entry = f"{self._load.unique_value()},{source},{target},{amount}"
-        form = self._random.choice(("script", "transaction", "read"))
+        form = self._random.choice(("transaction" if is_spread(key) else "script", "transaction", "read"))
         if form == "script":
             command = ["EVAL", TRANSFER_SCRIPT, 3, accounts[source], accounts[target], key.name, amount, entry]
             self._run("transfer", key, "write", command, entry)
@@ -239,7 +252,8 @@ class Client:
         index = self._random.choice(indexes)
         # The keys of a workload are replaced one after the other.
         generation = int(now() / KEY_LIFETIME_S + index / len(KEY_DATABASES))
-        return Key(KEY_DATABASES[index], f"{{{workload}:{index}:{generation}}}")
+        name = f"{workload}:{index}:{generation}"
+        return Key(KEY_DATABASES[index], name if workload == "transfer" and index % 3 else f"{{{name}}}")
 
     def _read(self, workload, key):
         command, convert = read_command(workload, key)
@@ -311,8 +325,8 @@ def exchange_with(connection, commands):
 
 # What the clients of each DataNode repeat, by port.
 STEPS = {
-    CLIENT_PORT: (Client.append, Client.append, Client.transfer, Client.increment, Client.overwrite, Client.push, Client.pop,
-                   Client.acquire, Client.expire, Client.use_deadline, Client.use_cache, Client.read),
+    CLIENT_PORT: (Client.append, Client.append, Client.transfer, Client.transfer, Client.increment, Client.overwrite, Client.push,
+                   Client.pop, Client.acquire, Client.expire, Client.use_deadline, Client.use_cache, Client.read),
     CLUSTER_PORT: (Client.append, Client.acquire, Client.use_cache, Client.read),
 }
 # Further clients of the client port, if the near cache is on. Each has one key at a time.
@@ -363,12 +377,13 @@ class Load:
         """Adds a "final" operation for each key of the history that can be read through a DataNode."""
         unread = {(operation.workload, operation.key) for operation in self.history}
         for _, database in itertools.product(range(FINAL_READ_ATTEMPTS), DATABASES):
-            reads = [(workload, key, *read_command(workload, key)) for workload, key in unread if key.database == database]
+            reads = [(workload, key, *final_read(workload, key)) for workload, key in unread if key.database == database]
             if not reads:
                 continue
             with contextlib.suppress(Failed, OSError), contextlib.closing(self.cluster.connect(node, database)) as connection:
-                exchanges = exchange_with(connection, [command for _, _, command, _ in reads])
-                for (workload, key, _, convert), (reply, start, end, port) in zip(reads, exchanges, strict=True):
+                exchanges = iter(exchange_with(connection, [command for _, _, commands, _ in reads for command in commands]))
+                for workload, key, commands, convert in reads:
+                    *_, (reply, start, end, port) = itertools.islice(exchanges, len(commands))
                     if reply.outcome == OK:
                         self.history.append(Operation(workload, key, "final", start, end, result=convert(reply.result),
                                                       via=f"{node}:{port}"))

@@ -1,5 +1,5 @@
-//! Money that moves between accounts in an unsharded database, by transactions and by scripts: a reader of all accounts in
-//! one transaction finds the right sum, while nodes join and leave, and while one of them stands still.
+//! Money that moves between accounts by transactions and by scripts: a reader of all accounts in one transaction finds the right
+//! sum, while nodes join and leave, and while one of them stands still. So does a backup.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::large_migrations::describe;
 use crate::support::background::BackgroundTask;
-use crate::support::{Client, Cluster, Value, unsharded, wait};
+use crate::support::{Client, Cluster, Value, process, unsharded, wait};
 use crate::unsharded::{holder, resize};
 
 const MONEY: i64 = 100;
@@ -141,6 +141,54 @@ fn money_is_all_there_when_the_node_that_holds_it_stood_still_for_a_second() {
     wait_for_transfer(others[1]);
     assert!(audits.stop() > 0);
     assert!(transfers.into_iter().all(|it| it.stop() > 0));
+}
+
+#[test]
+fn each_backup_of_a_sharded_database_has_all_the_money() {
+    const ACCOUNTS: usize = 3000;
+    let cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let mut client = Client::connect(ports[0]);
+    let names = Vec::from_iter((0..ACCOUNTS).map(account));
+    client.pipeline(&Vec::from_iter(names.iter().map(|name| vec!["SET", name, "0"])));
+    let transfers = Vec::from_iter(ports.iter().map(|&port| {
+        BackgroundTask::start(move |stop| {
+            let mut client = Client::connect(port);
+            for moved in (usize::from(port)..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                let [from, to] = [moved, moved * 7 + 1].map(|it| account(it % ACCOUNTS));
+                let requests = [
+                    vec!["MULTI"],
+                    vec!["DECRBY", &from, "3"],
+                    vec!["INCRBY", &to, "3"],
+                    vec!["EXEC"],
+                ];
+                assert_eq!(client.pipeline(&requests)[3].clone().items().len(), 2);
+            }
+        })
+    }));
+    let directory = tempfile::TempDir::new().expect("a temporary directory");
+    let file = directory.path().join("backup.rdb").display().to_string();
+    let node = format!("127.0.0.1:{}", ports[0]);
+    let mut restored = Client::connect(unsharded(ports[0]));
+    for _ in 0..3 {
+        for words in
+            [&["backup", &file, "--db", "0"][..], &["restore", &file, "--db", "0:1", "--flush"]]
+        {
+            let output = process::annulet()
+                .args(words)
+                .args(["--node", &node])
+                .output()
+                .expect("annulet starts");
+            assert!(output.status.success(), "{output:?}");
+        }
+        let balances = restored
+            .call(&Vec::from_iter(["MGET"].into_iter().chain(names.iter().map(String::as_str))))
+            .items();
+        let balances =
+            Vec::from_iter(balances.iter().map(|it| it.text().parse::<i64>().expect("money")));
+        assert_eq!(balances.iter().sum::<i64>(), 0);
+    }
+    transfers.into_iter().for_each(BackgroundTask::stop);
 }
 
 #[test]

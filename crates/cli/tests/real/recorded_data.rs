@@ -1,6 +1,6 @@
-//! This release starts from the data directories that release 0.1.0 has written (docs/decisions/0067).
+//! This release starts from the data directories that earlier ones have written (docs/decisions/0067).
 //!
-//! The archive has the NameNode's store, and the snapshots and logs of two DataNodes. It must never be replaced, and neither may the
+//! An archive has the NameNode's store, and the snapshots and logs of two DataNodes. It must never be replaced, and neither may the
 //! commands in `recorded_data/0.1.0.txt`. A new format gets a further archive.
 
 use std::path::Path;
@@ -13,7 +13,12 @@ use crate::support::ports::PortRange;
 use crate::support::process::Process;
 use crate::support::{Client, Value, wait};
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real/recorded_data/0.1.0.tar.gz");
+/// Has data format 4 and store format 8.
+const FIRST_ARCHIVE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real/recorded_data/0.1.0.tar.gz");
+/// Has data format 5 and store format 10, and the intents and decisions of transactions in its logs.
+const LATEST_ARCHIVE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real/recorded_data/format-5.tar.gz");
 /// Commands that create and change values of every type. `LONG` stands for a string that is stored in several chunks.
 /// The other tests of persistence have their own commands, because those may change and these may not.
 const WRITES: &str = include_str!("recorded_data/0.1.0.txt");
@@ -81,9 +86,18 @@ fn tar(directory: &Path, arguments: &[&str]) {
 
 #[test]
 fn a_cluster_starts_from_the_data_directories_of_the_first_release() {
+    check_archive(FIRST_ARCHIVE);
+}
+
+#[test]
+fn a_cluster_starts_from_data_directories_of_format_5() {
+    check_archive(LATEST_ARCHIVE);
+}
+
+fn check_archive(archive: &str) {
     let directory = TempDir::new().expect("a temporary directory");
     let ports = PortRange::take();
-    tar(directory.path(), &["-xzf", ARCHIVE]);
+    tar(directory.path(), &["-xzf", archive]);
     let (_process, mut client) = start(directory.path(), ports.base + 1);
 
     write_keys(&mut client, UNUSED);
@@ -108,7 +122,7 @@ fn a_cluster_starts_from_the_data_directories_of_the_first_release() {
 #[test]
 #[ignore = "records an archive"]
 fn record() {
-    assert!(!Path::new(ARCHIVE).exists(), "{ARCHIVE} must not be replaced");
+    assert!(!Path::new(LATEST_ARCHIVE).exists(), "{LATEST_ARCHIVE} must not be replaced");
     let directory = TempDir::new().expect("a temporary directory");
     let ports = PortRange::take();
     let (mut process, mut client) = start(directory.path(), ports.base + 1);
@@ -118,6 +132,9 @@ fn record() {
     IN_SNAPSHOTS.into_iter().for_each(|database| write_keys(&mut client, database));
     call(&mut client, "SAVE");
     IN_LOGS.into_iter().for_each(|database| write_keys(&mut client, database));
+    client.select(IN_LOGS[0]);
+    call(&mut client, "MSET x 1 y 2 z 3");
+    call(&mut client, "DEL x y z");
     process.kill();
-    tar(directory.path(), &["-czf", ARCHIVE, "data"]);
+    tar(directory.path(), &["-czf", LATEST_ARCHIVE, "data"]);
 }

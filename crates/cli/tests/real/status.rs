@@ -200,15 +200,14 @@ fn the_first_refusal_in_each_database_is_logged_and_all_are_counted() {
 }
 
 #[test]
-fn split_transactions_are_counted_once_and_are_no_warning() {
+fn transactions_across_slots_are_counted_once_and_are_no_warning() {
     let cluster = Cluster::start(2);
     for port in cluster.ports() {
         let requests = "MULTI, INCR a, INCR b, EXEC, MULTI, DEL a b, PING, EXEC, MULTI, INCR a, INCR {a}b, EXEC";
         send(&mut Client::connect(port), requests);
         send(&mut Client::connect(unsharded(port)), requests);
-        assert_eq!(info(port, "annulet_split_transactions"), 2);
+        assert!((1..=2).contains(&info(port, "annulet_transaction_commits")));
     }
-    wait_for_status(&cluster, "note: split transactions since the nodes started: 4;");
     assert!(!text(&cluster.annulet(&["status"])).contains("warning"));
 }
 

@@ -203,14 +203,7 @@ impl<'n> LockedSlots<'_, 'n> {
     #[cfg(annulet_sim)]
     pub(super) fn sim_record(&mut self, call: &Call<'_>, before: Vec<u64>) {
         for (guard, before) in self.guards.iter_mut().zip(before) {
-            crate::sim_hooks::ran(
-                self.invocation.node,
-                guard,
-                before,
-                call.db,
-                call.spec.is_write(),
-                call.args,
-            );
+            crate::sim_hooks::ran(self.invocation.node, guard, before, call);
         }
     }
 }

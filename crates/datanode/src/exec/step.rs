@@ -227,6 +227,7 @@ mod tests {
         let attempt =
             CommitAttempt { id, topology: 9, arrival: 1 << 60, anchor, patience_ms: 1200 };
         let slots = vec![Slot::FIRST, anchor];
+        let mut all = Vec::new();
         for step in [
             Step::Read { since: 5, reply_bytes_max: u64::MAX },
             Step::Await { arrival: 1 << 60 },
@@ -237,7 +238,9 @@ mod tests {
             let bytes = step.encode();
             assert!((0..bytes.len()).all(|end| Step::decode(&bytes[..end]).is_none()));
             assert_eq!(Step::decode(&bytes), Some(step));
+            all.extend(bytes);
         }
+        crate::tests::recorded_frames::assert_recorded("steps of FWD", &all);
         let slots = vec![anchor, anchor];
         let unordered = Step::Finish { action: FinishAction::Apply, attempt, slots };
         assert_eq!(Step::decode(&unordered.encode()), None, "a slot would be locked twice");

@@ -40,7 +40,7 @@ use crate::durability::dedup::DedupRequest;
 use crate::exec::call::Slots;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
-use crate::exec::step::Step;
+use crate::exec::step::{Step, StepRefusal};
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::state::clients::reply_room::{ReplyPlace, ReplyPriority};
@@ -456,6 +456,8 @@ impl FrameHeader {
                             *now_micros = clock::unix_micros();
                             is_over = now_micros.abs_diff(began_micros) >= FRAME_MICROS_MAX;
                         }
+                        // The caller uses no reply behind a refusal.
+                        is_over |= commands.step.is_some() && StepRefusal::is_reply(&out[start..]);
                         continue;
                     }
                     Err(not_run) => {

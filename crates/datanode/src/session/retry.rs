@@ -26,13 +26,23 @@ pub(crate) struct Retry<'a> {
     renewals: u32,
     /// The owner of the slot when the latest attempt began, unless that was the first attempt.
     tried: Option<NodeRef>,
+    /// The slot for which the command was waiting when it timed out.
+    pub(super) failed_slot: Option<Slot>,
 }
 
 impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
         let since_ms = clock::boot_millis();
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self { node, changes: node.slots.changes(), backoff, since_ms, renewals: 0, tried: None }
+        Self {
+            node,
+            changes: node.slots.changes(),
+            backoff,
+            since_ms,
+            renewals: 0,
+            tried: None,
+            failed_slot: None,
+        }
     }
 
     /// Returns the time at which the command times out, in milliseconds since boot.
@@ -76,6 +86,7 @@ impl<'a> Retry<'a> {
             WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         if !ends_by_itself {
+            self.failed_slot = Some(slot);
             return Err(reason.error(&self.node.network, slot));
         }
         self.renew();

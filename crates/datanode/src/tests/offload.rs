@@ -53,7 +53,7 @@ async fn others_are_served_while_large_sets_are_combined_and_the_clients_own_com
     let turns = take_all_threads(&member).await;
     let count = request(&["SCARD", "{b}all"]);
     slow.send(&[request(&UNION), count.clone(), request(&["GET", "a"])].concat()).await;
-    member.waits(2).await;
+    member.waits(3).await;
     other.send(&[request(&["SADD", "{b}other", "new"]), count].concat()).await;
     other.receives(b":1\r\n:0\r\n").await;
     drop(turns);

@@ -39,6 +39,8 @@ pub(super) fn set_all(mut client: Connection, keys: &[String]) {
             reply.ok();
         }
     }
+    // The decision of the last batch is removed after its replies.
+    super::runner::run_for(Duration::from_millis(10));
 }
 
 /// Checks that each key has [its value](value_of) when it is read through a node.

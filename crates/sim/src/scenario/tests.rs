@@ -1,6 +1,7 @@
 //! The scenarios. The name of each states what the product guarantees.
 
 mod acl;
+mod across_slots;
 mod blocking;
 mod client_pause;
 mod clocks;

@@ -111,7 +111,7 @@ impl DumpUsage {
 }
 
 fn is_recent(continued_at: UnixMillis, now: UnixMillis) -> bool {
-    now.0.abs_diff(continued_at.0) < ACTIVE_MS
+    continued_at.0 > 0 && now.0.abs_diff(continued_at.0) < ACTIVE_MS
 }
 
 /// The memory of one dump, as a part of that of all dumps of the keyspace.

@@ -113,8 +113,8 @@ pub(crate) struct RoutingState {
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
-    /// Set when a queued command fails, until the next command leaves the backlog.
-    pub(crate) has_failed: Cell<bool>,
+    /// Set when a queued command times out, until the next command leaves the backlog.
+    pub(crate) has_timed_out: Cell<bool>,
     /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
     /// for lack of room, so that this happens to each read at most once.
     pub(crate) coalesces_from: Cell<u64>,
@@ -140,7 +140,7 @@ impl RoutingState {
             is_paused: Cell::new(false),
             split_waits: OnceCell::new(),
             has_queued_pop: Cell::new(false),
-            has_failed: Cell::new(false),
+            has_timed_out: Cell::new(false),
             coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),
         }

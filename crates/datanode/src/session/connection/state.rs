@@ -524,7 +524,12 @@ impl ConnectionState {
     /// Ends a queued command with an error, and records the command in the statistics. If an earlier attempt was forwarded and may
     /// have run, the client gets `-INDETERMINATE` (outcome unknown) instead of `error`.
     pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, request: &[u8], error: &Error) {
-        self.routing.has_failed.set(true);
+        if matches!(
+            error,
+            Error::TryAgain { .. } | Error::ClusterDown { .. } | Error::Indeterminate { .. }
+        ) {
+            self.routing.has_timed_out.set(true);
+        }
         // No error may say that a command did not run if an earlier attempt may have.
         let unknown = self
             .take_in_doubt(reply_index)

@@ -63,10 +63,15 @@ pub(super) fn start_next(
     spawn: impl Fn(Rc<PendingCommand>),
 ) {
     let has_room = SendWindow::of(shared) == SendWindow::Open && !shared.is_abandoned();
-    if shared.routing.has_failed.take() {
-        order.backlog.note_failure();
+    if shared.routing.has_timed_out.take() {
+        order.backlog.note_timeout(None, clock::boot_millis());
     }
-    let plan = if has_room { plan(shared, &order.backlog) } else { Plan::Single };
+    // A batch would wait anew for an owner that does not answer.
+    let plan = if has_room && order.backlog.failed_slots().is_empty() {
+        plan(shared, &order.backlog)
+    } else {
+        Plan::Single
+    };
     if let Plan::Reads(count) | Plan::Transaction(count) = plan {
         let commands = order.backlog.begin_batch(count);
         tokio::task::spawn_local(run_batch(Rc::clone(shared), plan, commands));
@@ -79,10 +84,10 @@ pub(super) fn start_next(
     let has_failed = order.backlog.failed_slots().iter().any(|failed| {
         slots.iter().any(|slot| view.owner_index(*slot) == view.owner_index(*failed))
     });
-    let now_ms = clock::boot_millis();
+    let since_ms = order.backlog.tried_ms.take().unwrap_or_else(clock::boot_millis);
     while let Some(mut command) = order.backlog.pop_if(|it| it.slots == slots) {
         if !has_failed {
-            command.arrival_ms = now_ms;
+            command.arrival_ms = since_ms;
         }
         order.wait(command).into_iter().for_each(&spawn);
         // The slot queues keep only the commands of one slot in order.
@@ -138,6 +143,7 @@ fn plan(shared: &ConnectionState, backlog: &Backlog) -> Plan {
 }
 
 async fn run_batch(shared: Rc<ConnectionState>, plan: Plan, mut commands: Vec<PendingCommand>) {
+    let began_ms = clock::boot_millis();
     let answered = {
         let mut work = pin!(async {
             match plan {
@@ -165,6 +171,7 @@ async fn run_batch(shared: Rc<ConnectionState>, plan: Plan, mut commands: Vec<Pe
         (Plan::Reads(_), 0) => (backlog.unbatched, backlog.reads_max) = (2, Some(2)),
         (Plan::Transaction(_) | Plan::Single, _) => backlog.unbatched = commands.len() - answered,
     }
+    backlog.tried_ms = (answered < commands.len()).then_some(began_ms);
     backlog.end_batch(commands.drain(answered..));
     drop(order);
     shared.count();

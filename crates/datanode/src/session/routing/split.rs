@@ -94,6 +94,9 @@ async fn run(
     let target = ReplyTarget::Client { index: command.reply_index, has_one_slot: false };
     let merged = run_request(shared, &split, &report, &mut retry, target, Some(permit)).await;
     *progress_ms = retry.since_ms;
+    if retry.failed_slot.is_some() {
+        shared.order().backlog.note_timeout(retry.failed_slot, clock::boot_millis());
+    }
     let mut report: CallReport = report.into_inner();
     let mut out = BytesMut::new();
     match merged {

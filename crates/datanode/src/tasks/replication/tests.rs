@@ -239,7 +239,7 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
         )
     };
     let tickets = [
-        execute(&["MSET", KEY, "1", "other", "1"]),
+        execute(&["SET", "other", "1"]),
         execute(&["SET", KEY, "2"]),
         execute(&["EVAL", "redis.call('PUBLISH', 'news', 'x')", "1", KEY]),
     ];

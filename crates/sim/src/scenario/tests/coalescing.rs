@@ -142,7 +142,8 @@ fn coalesced_reads_make_a_key_as_hot_as_other_reads() {
 
 #[test]
 fn coalesced_reads_are_repeated_after_a_failover_and_writes_beside_them_run_once() {
-    let [near, _, owner] = cluster::with().replicas(2).start();
+    let [near, _, owner] =
+        cluster::with().replicas(2).setting("ordered_pipelines", "false").start();
     let mut keys =
         (0..).map(|number| format!("key{number}")).filter(|it| cluster::owner(it) == owner);
     let [hot, counter] = [(); 2].map(|()| keys.next().expect("a key"));

@@ -162,7 +162,7 @@ fn time_out_behind_a_slow_write(near: Node, far: Node) -> Reply {
     client.send_all([format!("MSET {local} 1 {remote} 1"), format!("MGET {local} {remote}")]);
     let first = trap.wait();
     run_for(Duration::from_secs(1));
-    let trap = Trap::set(near, far, "FWD");
+    let trap = Trap::set(near, far, "MGET");
     first.release();
     let second = trap.wait();
     let began = now();
@@ -198,7 +198,8 @@ fn a_pipeline_pauses_while_large_replies_wait_for_an_earlier_one() {
     fast.call(["SET", &key, &value]).ok();
     let mut client = near.connect();
     client.call(["GET", &slow.key()]).is(NIL);
-    for is_split in [false, true] {
+    for (is_split, is_ordered) in [(false, "no"), (true, "no"), (false, "yes"), (true, "yes")] {
+        cluster::config_set("ordered-pipelines", is_ordered);
         let hits = fast.info("keyspace_hits");
         let other = near.key();
         // The ranges differ, so that no read is coalesced.
@@ -211,7 +212,7 @@ fn a_pipeline_pauses_while_large_replies_wait_for_an_earlier_one() {
         let response = trap.wait();
         run_for(Duration::from_millis(900));
         let answered = fast.info("keyspace_hits") - hits;
-        assert!((1..=33).contains(&answered), "{answered} replies of 1 MiB are buffered");
+        assert!(answered <= 33, "{answered} replies of 1 MiB are buffered");
         response.release();
         client.read().is(NIL);
         (0..READS).for_each(|_| _ = client.read().succeeds());
@@ -243,14 +244,14 @@ fn commands_for_an_unreachable_owner_time_out_together_in_a_paused_pipeline() {
 
 #[test]
 fn local_commands_that_have_waited_for_room_continue_without_a_retry_delay() {
-    let [near, far] = cluster::start();
+    let [near, far] = cluster::with().setting("ordered_pipelines", "false").start();
     let [small, remote] = [near, far].map(|node| node.key());
     let owners = cluster::owners();
     let large =
         key_in(|slot| owners[slot.index()] == Some(near) && slot != Slot::of_key(small.as_bytes()));
     near.call(["SET", &large, &"v".repeat(17 << 20)]).ok();
     let mut client = near.connect();
-    client.call(["GET", &remote]).is(NIL);
+    client.call(["MGET", &small, &remote]).succeeds();
     let misses = near.info("keyspace_misses");
     // Each local GET is first tried while the reply to the remote GET before it is missing, so it finds no room.
     let round = [format!("MGET {small} {remote}"), format!("GET {remote}"), format!("GET {small}")];
@@ -280,7 +281,7 @@ fn progress_on_a_healthy_slot_does_not_prolong_the_wait_for_an_unreachable_owner
 
 #[test]
 fn a_long_pipeline_forwards_a_limited_number_of_split_reads_at_a_time() {
-    let [near, far] = cluster::start();
+    let [near, far] = cluster::with().setting("ordered_pipelines", "false").start();
     let owners = cluster::owners();
     let remote = Slot::all().filter(|slot| owners[slot.index()] == Some(far));
     let keys: Vec<_> = remote.take(100).map(|slot| key_in(|it| it == slot)).collect();

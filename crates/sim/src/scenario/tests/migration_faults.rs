@@ -76,10 +76,15 @@ fn drain_with_fault(message: Message, fault: Fault) {
     if let Fault::Restart(node) = fault {
         node.restart();
     }
-    // The host resets the control link when this message arrives, and a reset does not prove that the process has ended.
+    // The host may reset the control link when this message arrives, and a reset does not prove that the process has ended.
     if matches!(message, Message::ConfigToSource) && fault == Fault::Kill(SOURCE) {
-        wait_until("slots wait", || cluster::status().to_string().contains("annulet forget"));
-        SOURCE.forget();
+        let is_awaited = || cluster::status().to_string().contains("annulet forget");
+        wait_until("slots wait, or the node is gone", || {
+            is_awaited() || !cluster::members().contains(&SOURCE)
+        });
+        if is_awaited() {
+            SOURCE.forget();
+        }
     }
 
     let dies = |node| [Fault::Kill(node), Fault::Restart(node)].contains(&fault);

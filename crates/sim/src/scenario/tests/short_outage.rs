@@ -82,7 +82,7 @@ fn a_reset_loses_no_popped_job_without_synchronous_replicas() {
 }
 
 #[test]
-fn the_parts_of_a_split_command_in_doubt_run_once_at_the_same_owner() {
+fn a_write_on_several_nodes_runs_once_although_a_message_is_lost() {
     let [entry, owner, other] = cluster::with().replicas(1).start();
     let [a, c, d] = [owner, other, entry].map(Node::key);
     let b = second_key(owner, &a);
@@ -103,14 +103,14 @@ fn the_parts_of_a_split_command_in_doubt_run_once_at_the_same_owner() {
 }
 
 #[test]
-fn a_part_in_doubt_is_not_sent_to_another_owner() {
+fn a_write_on_several_slots_gets_its_reply_from_the_next_owner() {
     let [entry, owner, _] = cluster::with().replicas(1).start();
     let a = owner.key();
     let b = second_key(owner, &a);
     let mut client = entry.connect();
     client.call(format!("MSET {a} 1 {b} 1")).ok();
     failover::kill_owner_with_reply(owner, entry, &mut client, &["DEL", &a, &b]);
-    client.read().fails("INDETERMINATE");
+    client.read().is(2);
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn the_info_counts_clients_that_watch_and_their_keys_until_their_transaction_end
     second.call("UNWATCH").ok();
     assert_eq!(counts(), (1, 2));
     first.call("MULTI").ok();
-    first.call("EXEC").fails("CROSSSLOT");
+    first.call("EXEC").succeeds();
     assert_eq!(counts(), (0, 0));
     second.call("WATCH c").ok();
     drop(second);

@@ -112,7 +112,10 @@ fn a_recorded_intent_is_read_and_applied_by_another_keyspace() {
     guard.entries().export_ledger(&mut exported);
     Effect::Close { id: Some(ID) }.encode(&mut exported);
     Effect::Close { id: None }.encode(&mut exported);
-    assert_eq!(exported.escape_ascii().to_string(), r"RECORDED");
+    assert_eq!(
+        exported.escape_ascii().to_string(),
+        r"\x0c4\x01\x00\x00\x00\x00\x00\x00\x00\x02\x03\x04\x00\x00\x00\x00\x00\x00\x00\x00\x05\x00\x01\xe5grw1_\xc8\xb6\x04note\x10\x13\x00\x07{a}list\x05\x02\x03new\r\x01\x00\x00\x00\x00\x00\x00\x00\x02\x0e"
+    );
 
     let other = Keyspace::new(2, |_| ());
     let mut guard = other.lock(slot());

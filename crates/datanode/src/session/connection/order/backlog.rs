@@ -21,10 +21,12 @@ pub(crate) struct Backlog {
     pub(crate) unbatched: usize,
     /// The most commands in the next batch of reads, if an earlier one was cut short.
     pub(crate) reads_max: Option<usize>,
-    /// A slot of the command that has left the backlog last.
+    /// When the batch began that has left the first command unanswered, in milliseconds since boot.
+    pub(crate) tried_ms: Option<u64>,
+    /// The slot of the command that has left the backlog last, if it has only one.
     latest: Option<Slot>,
-    /// The slots of the commands that have failed since the backlog was last empty.
-    failed: Vec<Slot>,
+    /// The slots on which commands have timed out, and when the last one did, in milliseconds since boot.
+    failed: (Vec<Slot>, u64),
 }
 
 impl Backlog {
@@ -55,8 +57,7 @@ impl Backlog {
 
     pub(crate) fn push(&mut self, command: PendingCommand) {
         if self.len() == 0 {
-            (self.unbatched, self.reads_max, self.latest) = (0, None, None);
-            self.failed.clear();
+            (self.unbatched, self.reads_max, self.latest, self.tried_ms) = (0, None, None, None);
         }
         self.bytes += command.request.len();
         self.commands.push_back(command);
@@ -70,7 +71,7 @@ impl Backlog {
         let command = self.commands.pop_front_if(|first| is_meant(first))?;
         self.bytes -= command.request.len();
         self.unbatched = self.unbatched.saturating_sub(1);
-        self.latest = command.slots.first().copied();
+        self.latest = command.slots.first().copied().filter(|_| command.slots.len() == 1);
         Some(command)
     }
 
@@ -93,14 +94,19 @@ impl Backlog {
         }
     }
 
-    /// Notes that the command which has left the backlog last has failed, usually because its owner does not answer.
-    pub(crate) fn note_failure(&mut self) {
-        self.failed.extend(self.latest.take());
+    /// Notes that a command has timed out on `slot`. `None` stands for the slot of the command that has left the backlog last.
+    pub(crate) fn note_timeout(&mut self, slot: Option<Slot>, now_ms: u64) {
+        let slot = slot.or(self.latest.take()).filter(|slot| !self.failed.0.contains(slot));
+        self.failed.0.extend(slot);
+        self.failed.1 = now_ms;
     }
 
-    /// Returns the slots of the commands that [have failed](Self::note_failure).
-    pub(crate) fn failed_slots(&self) -> &[Slot] {
-        &self.failed
+    /// Returns the slots on which commands have [timed out](Self::note_timeout) while the first command was waiting.
+    pub(crate) fn failed_slots(&mut self) -> &[Slot] {
+        if self.commands.front().is_none_or(|first| first.arrival_ms > self.failed.1) {
+            self.failed.0.clear();
+        }
+        &self.failed.0
     }
 }
 
