@@ -5,17 +5,16 @@ from ..processes import free_port
 from .setup import PATIENCE_S, ended, expect, finish
 
 RUNS, FAILS = "would run sharded", "must be unsharded"
-SPLIT = "would run sharded, but some transactions would not be atomic"
 # The traffic of each database, and its verdict. None: whatever annulet does.
 TRAFFIC = [
     ("MSET a secret b secret, RENAME a {a}b, SCAN 0, SORT l BY {l}*", RUNS),
     ("LMOVE waiting active LEFT RIGHT", FAILS),
-    ("WATCH a, MULTI, INCR b, EXEC", FAILS),
+    ("WATCH a, MULTI, INCR b, EXEC", RUNS),
     ("EVAL return 2 a b", FAILS),
     ("EVAL redis.call('set','b','secret') 1 a", FAILS),
     ("EVAL redis.call('get','a') 0", FAILS),
     ("EVAL redis.call('scan',0) 0", FAILS),
-    ("MULTI, INCR a, INCR b, EXEC", SPLIT),
+    ("MULTI, INCR a, INCR b, EXEC", RUNS),
     ("WATCH a, GET b, MULTI, EVAL redis.call('incr','{a}b') 1 a, EXEC", RUNS),
     ("MULTI, SINTER a b, EXEC", FAILS),
     ("SORT l BY weight*", FAILS),
@@ -44,9 +43,8 @@ def sharding_check(setup):
     for db, (traffic, verdict) in enumerate(TRAFFIC):
         commands, ours = [command.split() for command in traffic.split(", ")], setup.connect(db)
         source.pipeline([["SELECT", db], *commands])
-        split_before = ours.info()["annulet_split_transactions"]
         is_refused = b"is sharded" in b"".join(ours.call(*command) for command in commands)
-        expected[db] = FAILS if is_refused else RUNS if ours.info()["annulet_split_transactions"] == split_before else SPLIT
+        expected[db] = FAILS if is_refused else RUNS
         expect((traffic, expected[db]), (traffic, verdict or expected[db]))
     report = finish(process)
     expect({int(db): verdict for db, verdict in re.findall(r"^database (\d+): (.*) \(", report, re.M)}, expected)

@@ -38,7 +38,7 @@ const IDLE_MS: u64 = 1000;
 const IDLE_PERIODS_MAX: u32 = 3;
 
 /// The longest pauses of the writers at the end of `--once`, in milliseconds. Each is tried if the one before was too short.
-const PAUSES_MS: [u64; 3] = [5000, 15_000, 60_000];
+const PAUSES_MS: [u64; 2] = [5000, 25_000];
 
 /// What the progress line shows.
 #[derive(Default)]
@@ -161,15 +161,26 @@ impl Export<'_> {
         if self.late_writes(attempt).await? == 0 {
             return Ok(());
         }
-        for pause_ms in PAUSES_MS {
-            attempt.keys.source.call(&["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"]).await?;
-            self.catch_up(attempt, clock::boot_millis() + 1).await?;
-            if self.late_writes(attempt).await? == 0 {
-                return attempt.keys.source.call(&["CLIENT", "UNPAUSE"]).await.map(drop);
+        let paused = async {
+            for pause_ms in PAUSES_MS {
+                attempt
+                    .keys
+                    .source
+                    .call(&["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"])
+                    .await?;
+                self.catch_up(attempt, clock::boot_millis() + 1).await?;
+                if self.late_writes(attempt).await? == 0 {
+                    return Ok(());
+                }
             }
-        }
-        attempt.keys.source.call(&["CLIENT", "UNPAUSE"]).await?;
-        Err(ExportError::fatal("the keys keep changing although the writers were paused; stop the application, or take a backup".to_owned()))
+            Err(ExportError::fatal(
+                "the last changes take too long to copy; stop the application, or take a backup"
+                    .to_owned(),
+            ))
+        };
+        let outcome = paused.await;
+        let resumed = attempt.keys.source.call(&["CLIENT", "UNPAUSE"]).await;
+        outcome.and(resumed.map(drop))
     }
 
     /// Copies the last writes. Fails if the application still writes, or if the numbers of keys differ.

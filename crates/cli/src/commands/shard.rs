@@ -20,11 +20,10 @@ const RETRY_MS_MAX: u64 = 30_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const SHARDED_RULES: &str = "  Its keys are spread over all nodes.
-  MULTI is not atomic across slots, and a pipeline keeps its order only within a slot.
-  Scripts and WATCH need keys with one {hash tag}.
+  Scripts and commands such as RENAME need keys with one {hash tag}.
   A full node follows maxmemory-policy, which by default evicts keys with an expiry time.";
 const UNSHARDED_RULES: &str = "  Its keys live on one node, and have to fit there.
-  Transactions and scripts are atomic with any keys, and a pipeline runs in order.
+  Scripts and all commands can use any keys.
   A full node follows unsharded-maxmemory-policy, which refuses writes by default.";
 
 pub(crate) async fn run(args: &ShardArgs, is_sharded: bool) -> CliResult {

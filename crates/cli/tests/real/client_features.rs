@@ -236,10 +236,10 @@ async fn publishing_goes_on_without_an_error_while_its_node_drains() -> TestResu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_cannot_be_atomic_changes_nothing() -> TestResult {
+async fn a_transaction_that_is_refused_changes_nothing() -> TestResult {
     let cluster = Cluster::start(2);
     let [client, _] = connect(&cluster).await?;
-    for other in ["INCR b", "MSET a 1 b 2", "EXEC", "DISCARD", "SELECT 1", "SET a", "FLUSHALL"] {
+    for other in ["RENAME a b", "EXEC", "DISCARD", "SELECT 1", "SET a", "FLUSHALL"] {
         let error = client
             .pipeline()
             .incr("a")
@@ -253,13 +253,11 @@ async fn a_transaction_that_cannot_be_atomic_changes_nothing() -> TestResult {
             "{other}: {error}"
         );
     }
-    client.watch_keys(["a", "b"]).await.expect_err("two slots");
-    client.watch_keys(["b"]).await?.exec(client.pipeline().incr("a")).await.expect_err("two slots");
     let connection = &mut client.redis();
     let error = redis::pipe()
         .atomic()
         .incr("a", 1)
-        .incr("b", 1)
+        .rename("a", "b")
         .exec_async(connection)
         .await
         .expect_err("two slots");
@@ -272,7 +270,7 @@ async fn a_transaction_that_cannot_be_atomic_changes_nothing() -> TestResult {
         .await
         .expect_err("a shared connection");
 
-    let mut watched = client.watch_keys(["a"]).await?;
+    let mut watched = client.watch_keys(["b", "a"]).await?;
     client.pipeline().incr("a").del("a").exec().await?;
     let mut update = redis::pipe();
     update.atomic().incr("a", 1);
@@ -361,8 +359,8 @@ async fn commands_go_to_the_owners_in_a_sharded_database_other_than_0() -> TestR
         client.mset(keys.clone().map(|key| (key, "v"))).await?;
         assert_eq!((client.dbsize().await?, other.dbsize().await?), (100, 0));
         assert_eq!(client.del(keys).await?, 100);
-        let refused = client.pipeline().incr("a").incr("b").exec().await;
-        assert!(matches!(refused, Err(Error::CrossSlot { .. })), "{refused:?}");
+        assert_eq!(client.pipeline().incr("a").incr("b").exec().await?.len(), 2);
+        assert_eq!(client.del(["a", "b"]).await?, 2);
         assert_eq!(client.stats().moved, 0);
     }
     Ok(())

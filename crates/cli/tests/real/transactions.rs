@@ -7,7 +7,7 @@ use crate::support::cluster::key_of_each;
 use crate::support::{Client, Cluster, Value, unsharded, wait};
 
 #[test]
-fn a_split_write_that_one_full_node_refuses_says_that_it_ran_in_part() {
+fn a_write_that_one_full_node_refuses_changes_no_node() {
     let cluster = Cluster::start(2);
     let keys: Vec<String> = key_of_each(&cluster).into_values().collect();
     let mut client = Client::connect(cluster.ports()[0]);
@@ -20,8 +20,9 @@ fn a_split_write_that_one_full_node_refuses_says_that_it_ran_in_part() {
     wait::until("one node is full", Duration::from_secs(10), is_full);
     let mset = vec!["MSET", &keys[0], "1", &keys[1], "1"];
     for reply in transaction.pipeline(&[vec!["EXEC"], mset]).iter().map(Value::text) {
-        assert!(reply.starts_with("INDETERMINATE The command ran for 1 of its 2 keys"), "{reply}");
+        assert!(reply.contains("OOM"), "{reply}");
     }
+    assert_eq!(client.call(&["GET", &keys[1]]), Value::Null);
     // Both nodes have sent an OOM error now, so they ask the owner while a command is being queued.
     for port in cluster.ports() {
         let mut client = Client::connect(port);

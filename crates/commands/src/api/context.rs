@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_resp::{Args, Attachments, Error, Reply};
+use annulet_ring::Slot;
 use annulet_store::value::{AnyCollection, Collection, Type};
 use annulet_store::{
     ColdBox, CollectionEditor, Db, Entries, EntryRef, UnixMillis, Value, WatchToken, WrongType,
@@ -45,6 +46,8 @@ pub struct Context<'a> {
     now: UnixMillis,
     db: Db,
     locked: SmallVec<Entries<'a>, 1>,
+    /// The only slot that the present command of a transaction may use. The keys that it does not name are locked only there.
+    pub(crate) scope: Option<Slot>,
     hits: u32,
     misses: u32,
     /// Whether a high [`Cost`] fails.
@@ -93,6 +96,7 @@ impl<'a> Context<'a> {
             now,
             db,
             locked,
+            scope: None,
             hits: 0,
             misses: 0,
             is_cost_limited: false,
@@ -174,10 +178,11 @@ impl<'a> Context<'a> {
         Random(self.locked[self.index(key)].random(self.now))
     }
 
-    /// Returns whether the slot of the key is locked.
+    /// Returns whether the slot of the key is locked for the present command.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
         let slot = self.db.slot_of(key);
-        self.locked.binary_search_by_key(&slot, Entries::slot).is_ok()
+        self.scope.is_none_or(|it| it == slot)
+            && self.locked.binary_search_by_key(&slot, Entries::slot).is_ok()
     }
 
     /// Returns the slot that holds the whole selected database, if that is an unsharded one.

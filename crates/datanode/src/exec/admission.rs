@@ -210,7 +210,8 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         Access::Run
             if let access @ (DatabaseAccess::Closed | DatabaseAccess::Switched) = node.memory.commands.databases.access(call.db)
                 // Watchers and intents have to be removed in any mode.
-&& !std::ptr::eq(call.spec, &UNWATCH_KEYS) && !call.is_finishing() =>
+                && !std::ptr::eq(call.spec, &UNWATCH_KEYS)
+                && !call.is_finishing() =>
         {
             Err(if access == DatabaseAccess::Closed {
                 stalled(Stall::ModeSwitch)

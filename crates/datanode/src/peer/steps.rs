@@ -20,10 +20,14 @@ use crate::exec::run;
 use crate::exec::step::{Decision, FinishAction, Step};
 use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
+use crate::peer::PeerLink;
 use crate::state::clients::reply_room::{ReplyPriority, UNLIMITED_WINDOW};
 use crate::state::stats;
 use crate::state::workers::Worker;
 use crate::util::notify;
+
+/// A node is quiet when it has sent no answer for this many milliseconds.
+const QUIET_MS: u64 = 20;
 
 /// For how long an attempt's origin may trust that an anchor without a decision has never had one, in milliseconds. Other nodes remove a
 /// decision only after twice this time.
@@ -95,9 +99,19 @@ impl StepSender<'_> {
 
     /// Returns whether the owner of `slot` is another node that has lately left requests unanswered.
     pub(crate) fn is_overdue(self, view: &View, slot: Slot) -> bool {
-        let links = self.worker.local::<PeerLinks>();
-        let owner = view.owner_member(slot).filter(|it| !self.node.topology.is_me(&it.node));
-        owner.is_some_and(|owner| links.to(self.node, self.worker, owner).is_overdue.get())
+        self.link(view, slot).is_some_and(|link| link.is_overdue.get())
+    }
+
+    /// Returns whether another node owns a slot, and has not shown in the last moment that it runs.
+    pub(crate) fn is_quiet(self, view: &View, slot: Slot) -> bool {
+        self.link(view, slot)
+            .is_some_and(|link| link.answered_ms.get() + QUIET_MS < clock::boot_millis())
+    }
+
+    /// Returns the link to the owner of a slot, if that is another node.
+    fn link(self, view: &View, slot: Slot) -> Option<Rc<PeerLink>> {
+        let owner = view.owner_member(slot).filter(|it| !self.node.topology.is_me(&it.node))?;
+        Some(self.worker.local::<PeerLinks>().to(self.node, self.worker, owner))
     }
 
     /// Waits for the outcome of a step. A reply has passed the reply gate.

@@ -3,7 +3,7 @@
 //! MONITOR shows the commands of a script directly after its EVAL. It shows those of a transaction between MULTI and EXEC, where the
 //! commands of other clients may appear too.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use annulet_commands::{
     Flags, NodeCommand, Run, Spec, Transaction, check_nested_flushall, find, printable, resolve,
@@ -14,7 +14,7 @@ use super::monitor::{ARG_BYTES_MAX, ObservedCommand};
 use super::report::{DatabaseTraffic, Problem};
 use crate::transfer::replay::has_foreign_pattern;
 
-/// The most clients in WATCH or MULTI that are followed. MONITOR does not show that a client has disconnected.
+/// The most clients in MULTI that are followed. MONITOR does not show that a client has disconnected.
 pub(super) const TRANSACTIONS_MAX: usize = 20_000;
 
 /// The first key, and the first key in another slot, each with its slot and its printable name.
@@ -44,14 +44,6 @@ impl KeySample {
     }
 }
 
-/// What a client has sent since its WATCH or MULTI.
-#[derive(Default)]
-struct OpenTransaction {
-    has_watch: bool,
-    has_multi: bool,
-    keys: KeySample,
-}
-
 /// The script whose commands follow.
 struct RunningScript {
     client: String,
@@ -63,8 +55,8 @@ struct RunningScript {
 /// Follows the transactions and scripts of one server.
 #[derive(Default)]
 pub(super) struct TrafficClassifier {
-    /// By the address of the client.
-    transactions: HashMap<String, OpenTransaction>,
+    /// The addresses of the clients that are in MULTI.
+    transactions: HashSet<String>,
     script: Option<RunningScript>,
 }
 
@@ -92,7 +84,7 @@ impl TrafficClassifier {
                 traffic.commands += u64::from(!sample.0.is_empty());
                 match spec.run {
                     _ if is_in_script => self.check_script_call(spec, command, &sample),
-                    Run::Transaction(step) => self.check_step(step, spec, command, &mut sample),
+                    Run::Transaction(step) => self.check_step(step, command),
                     _ => self.check_request(spec, command, &sample),
                 }
             }
@@ -122,39 +114,22 @@ impl TrafficClassifier {
         check_nested(spec).or_else(|| check_patterns(spec, command, sample))
     }
 
-    /// Follows WATCH, MULTI and the like. At EXEC, it replaces `sample` with the keys of the transaction.
-    fn check_step(
-        &mut self,
-        step: Transaction,
-        spec: &Spec,
-        command: &ObservedCommand,
-        sample: &mut KeySample,
-    ) -> Option<Problem> {
+    /// Follows MULTI, EXEC and the like.
+    fn check_step(&mut self, step: Transaction, command: &ObservedCommand) -> Option<Problem> {
         // All clients of a Unix socket have the same address.
         if command.client.starts_with("unix:") {
             return (step == Transaction::Exec).then_some(Problem::UnixSocket);
         }
-        let mut transaction = self.transactions.remove(&command.client).unwrap_or_default();
         match step {
-            Transaction::Watch => {
-                transaction.has_watch = true;
-                transaction.keys.add(keys(spec, command));
+            Transaction::Multi if self.transactions.len() >= TRANSACTIONS_MAX => {
+                return Some(Problem::TooManyTransactions);
             }
-            Transaction::Multi => transaction.has_multi = true,
-            Transaction::Unwatch if transaction.has_multi => {}
-            Transaction::Unwatch | Transaction::Discard => return None,
-            Transaction::Exec => {
-                *sample = transaction.keys;
-                return sample.crosses_slots().then_some(match transaction.has_watch {
-                    true => Problem::WatchAcrossSlots,
-                    false => Problem::SplitTransaction,
-                });
+            Transaction::Multi => _ = self.transactions.insert(command.client.clone()),
+            Transaction::Exec | Transaction::Discard => {
+                _ = self.transactions.remove(&command.client)
             }
+            Transaction::Watch | Transaction::Unwatch => {}
         }
-        if self.transactions.len() >= TRANSACTIONS_MAX {
-            return Some(Problem::TooManyTransactions);
-        }
-        self.transactions.insert(command.client.clone(), transaction);
         None
     }
 
@@ -174,10 +149,10 @@ impl TrafficClassifier {
             self.script = Some(RunningScript { client, declared_keys, has_problem: false });
         }
         let mut takes_any_keys = matches!(spec.run, Run::Split { .. });
-        match self.transactions.get_mut(&command.client).filter(|it| it.has_multi) {
-            Some(_) if let Some(problem) = check_nested(spec) => return Some(problem),
-            Some(transaction) => transaction.keys.add(keys(spec, command)),
-            None => takes_any_keys |= spec.reads_across_slots(),
+        if !self.transactions.contains(&command.client) {
+            takes_any_keys |= spec.reads_across_slots();
+        } else if let Some(problem) = check_nested(spec) {
+            return Some(problem);
         }
         if sample.crosses_slots() && !takes_any_keys {
             return Some(Problem::CrossSlot);

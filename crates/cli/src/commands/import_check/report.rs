@@ -14,10 +14,8 @@ pub(super) const EXAMPLES_MAX: usize = 5;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Problem {
     CrossSlot,
-    WatchAcrossSlots,
     UndeclaredKey,
     NeedsAllSlots,
-    SplitTransaction,
     JobQueue,
     Unsupported,
     UnsupportedWhenNested,
@@ -31,7 +29,6 @@ pub(super) enum Problem {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Runs,
-    NotAtomic,
     Unknown,
     Fails,
 }
@@ -39,13 +36,11 @@ enum Verdict {
 impl Problem {
     /// Returns what the problem means for its database, and its heading in the report.
     fn meaning(self) -> (Verdict, &'static str) {
-        use Verdict::{Fails, NotAtomic, Unknown};
+        use Verdict::{Fails, Unknown};
         match self {
             Self::CrossSlot => (Fails, "commands and scripts with keys in several slots"),
-            Self::WatchAcrossSlots => (Fails, "transactions with WATCH and keys in several slots"),
             Self::UndeclaredKey => (Fails, "scripts that use an undeclared key of another slot"),
             Self::NeedsAllSlots => (Fails, "commands on all keys in a script or transaction"),
-            Self::SplitTransaction => (NotAtomic, "transactions that would be split"),
             Self::JobQueue => (Unknown, "blocking pops, which suggest a job queue"),
             Self::Unsupported => (Unknown, "commands that annulet lacks in both modes"),
             Self::UnsupportedWhenNested => {
@@ -115,10 +110,8 @@ impl DatabaseTraffic {
                 "needed, because a sharded database refuses some of its commands"
             }
             (true, _) if is_queue => "needed if it holds a job queue, as its blocking pops suggest",
-            (true, Verdict::NotAtomic) => "needed if its transactions must be atomic",
             (true, Verdict::Unknown) => "unless it is a cache; the check could not tell",
             (false, Verdict::Runs) => "if it is a cache, so that it can use all nodes",
-            (false, Verdict::NotAtomic) => "if it is a cache whose transactions need not be atomic",
             (true, Verdict::Runs) | (false, Verdict::Unknown | Verdict::Fails) => return None,
         })
     }
@@ -126,7 +119,6 @@ impl DatabaseTraffic {
     fn render(&self) -> String {
         let verdict = match self.verdict() {
             Verdict::Runs => "would run sharded",
-            Verdict::NotAtomic => "would run sharded, but some transactions would not be atomic",
             Verdict::Unknown if self.findings.is_empty() => "unknown, because it had no traffic",
             Verdict::Unknown => "unknown",
             Verdict::Fails => "must be unsharded",
@@ -186,25 +178,18 @@ impl TrafficReport {
         }
         text + &format!(
             "\nThis covers only the commands of these {seconds} s. An unsharded database must fit on one node.\n\
-             Keep job queues and locks unsharded: a sharded database orders a pipeline only within each slot, and evicts keys by default.\n"
+             Keep job queues and locks unsharded: a sharded database evicts keys by default.\n"
         )
     }
 
     /// Returns the report of `--check`. Its last line has the recommended modes, by the numbers in annulet.
     pub(super) fn render(&self, databases: &DatabaseMap, seconds: u64) -> String {
         let mut unchanged = ShardedDatabases::NONE;
-        let mut running = ShardedDatabases::NONE;
         for (db, traffic) in self.targets(databases) {
             unchanged = unchanged.with(db, traffic.verdict() == Verdict::Runs);
-            running = running.with(db, traffic.verdict() <= Verdict::NotAtomic);
         }
         let mut text = self.render_findings(databases, seconds);
         text += "The flag below is for a new cluster. In a running cluster, use `annulet shard` and `annulet unshard`.\n";
-        if running != unchanged {
-            text += &format!(
-                "If the split transactions need not be atomic, as in most caches, you can use --sharded-databases {running}\n"
-            );
-        }
         text + &format!("Recommended: --sharded-databases {unchanged}\n")
     }
 

@@ -52,6 +52,7 @@ fn traffic_that_runs_sharded_has_no_problem() {
         "WATCH a b, UNWATCH, MULTI, INCR b, EXEC",
         "WATCH a, MULTI, DISCARD, MULTI, INCR b, EXEC",
         "WATCH a, RESET, MULTI, INCR b, EXEC",
+        "WATCH a, MULTI, INCR b, DEL a c, EXEC",
     ] {
         assert_eq!(problems(commands), [], "{commands}");
     }
@@ -65,14 +66,10 @@ fn each_problem_is_found_once() {
         ("SORT a by weight*", Problem::CrossSlot),
         ("SORT a GET {b}*", Problem::CrossSlot),
         ("EVALSHA s 2 a b, 0 lua> GET c", Problem::CrossSlot),
-        ("WATCH a, MULTI, UNWATCH, INCR b, EXEC", Problem::WatchAcrossSlots),
-        ("WATCH a, WATCH b, MULTI, EXEC", Problem::WatchAcrossSlots),
         ("FCALL f 1 a, 0 lua> MGET a b, 0 lua> GET c", Problem::UndeclaredKey),
         ("EVAL s 1 a, EVAL s 0, 0 lua> GET a", Problem::UndeclaredKey),
         ("EVAL s 0, 0 lua> SCAN 0", Problem::NeedsAllSlots),
         ("MULTI, KEYS *, EXEC", Problem::NeedsAllSlots),
-        ("MULTI, DEL a b, EXEC", Problem::SplitTransaction),
-        ("MULTI, EVAL s 1 a, 0 lua> GET a, GET b, EXEC", Problem::SplitTransaction),
         ("JSON.GET a", Problem::Unsupported),
         ("MULTI, SELECT 0, EXEC", Problem::UnsupportedWhenNested),
         ("EVAL s 0, 0 lua> FLUSHALL", Problem::UnsupportedWhenNested),

@@ -30,7 +30,7 @@ pub(super) fn sharding_warnings(cluster: &Cluster) -> Vec<String> {
     (0..DATABASES).filter(|db| sharded.contains(*db)).filter_map(warning).collect()
 }
 
-/// Returns advice for the large ones among the unsharded `databases`, and the number of split transactions if there were any.
+/// Returns advice for the large ones among the unsharded `databases`.
 pub(super) fn sharding_notes(cluster: &Cluster, databases: &[DatabaseRow]) -> Vec<String> {
     let states = cluster.members.values().map(|member| member.info.state);
     let nodes = states.filter(|it| matches!(it, MemberState::Active | MemberState::Joining));

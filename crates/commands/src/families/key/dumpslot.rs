@@ -43,6 +43,9 @@ pub(crate) const SPEC: Spec = Spec {
 const MAXMEMORY_SHARE: u64 = 8;
 const DUMP_LIMIT_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
+const ABORTED: &str = "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
+                       Begin again with cursor 0";
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     // The caller has waited for the key locks of the whole slot.
     if args.at(2).eq_ignore_ascii_case(b"wait") {
@@ -72,13 +75,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         }
         cx.slot_of(key).dump_chunk(now, kind, cursor, &mut chunk)
     };
-    let next = next.map_err(|error| Error::TryAgain {
-        reason: match error {
-DumpError::Aborted => "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
-                 Begin again with cursor 0",
-DumpError::Busy => "Another backup is running",
-}
-            .to_owned(),
+    let next = next.map_err(|error| {
+        let reason = if error == DumpError::Busy { "Another backup is running" } else { ABORTED };
+        Error::TryAgain { reason: reason.to_owned() }
     })?;
     reply.array(3);
     reply.bulk(next.to_string().as_bytes());

@@ -115,7 +115,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     reply.array(args.len() / 2);
     let mut parser = RequestParser::new(Limits::default());
-    for (_, part) in pairs() {
+    for (key, part) in pairs() {
         let (request, is_recorded) = match TransactionPart::decode(part) {
             Some(TransactionPart::Request(request)) => (request, true),
             Some(TransactionPart::Continuation(request)) => (request, false),
@@ -126,6 +126,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         };
         let Ok(Progress::Request { .. }) = parser.parse(request) else { return Err(malformed()) };
         let args = parser.args(request);
+        cx.scope = Some(cx.db().slot_of(key));
         table.call(cx, resolve_checked(table, args)?, args, is_recorded, reply)?;
     }
     Ok(())
@@ -199,15 +200,16 @@ pub fn scripts_named_by(table: &dyn Dispatcher, spec: &Spec, args: Args<'_>) -> 
 
 /// Calls `visit` with each key that a request may use, and with whether it may change that key. The request may be [`EXEC_PARTS`].
 ///
-/// The last argument is true if the request may also use other keys of that key's slot, as a script may.
+/// The last argument is true if the request may also use other keys of that key's slot, as a script and SORT may.
 pub fn visit_keys(
     table: &dyn Dispatcher,
     spec: &Spec,
     args: Args<'_>,
     mut visit: impl FnMut(&[u8], bool, bool),
 ) {
-    let uses_others =
-        |spec: &Spec| spec.is_script() || spec.flags.contains(Flags::READS_UNNAMED_KEYS);
+    let uses_others = |spec: &Spec| {
+        spec.is_script() || spec.flags.intersects(Flags::READS_UNNAMED_KEYS.and(Flags::SORTS))
+    };
     let mut visit_named = |spec: &Spec, args: Args<'_>, slot_key: Option<&[u8]>| {
         let keys = spec.keys.positions(args).map(|at| args.at(at));
         let slot_key = slot_key.filter(|_| uses_others(spec));

@@ -77,6 +77,8 @@ pub(crate) struct PeerLink {
     pub(crate) tick: Cell<u64>,
     /// Whether a request has been unanswered for 50 ms, and no forwarded command has been answered since.
     pub(crate) is_overdue: Cell<bool>,
+    /// When the latest answer to forwarded commands has arrived, in milliseconds since boot.
+    pub(crate) answered_ms: Cell<u64>,
     from: NodeRef,
     to: NodeRef,
     /// The connection counts as broken if the other node has unanswered requests and sends nothing for this many milliseconds. This is
@@ -162,6 +164,7 @@ impl PeerLinks {
             queue_delay: QueueDelay::default(),
             tick: Cell::new(0),
             is_overdue: Cell::new(false),
+            answered_ms: Cell::new(0),
             from: me,
             to: member.node.clone(),
             timeout_ms: node.settings.initial.peer_timeout_ms,
@@ -421,6 +424,7 @@ impl PeerLink {
                     Decoded::Frame { frame: response, length } => {
                         self.tick.update(|tick| tick.max(response.tick));
                         self.is_overdue.set(false);
+                        self.answered_ms.set(received_ms);
                         self.answer(response.id, LinkResponse::Results { response, received_ms });
                         input.advance(length);
                     }

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use annulet_cluster::gate::Ticket;
 use annulet_commands::Spec;
 use annulet_net::clock;
+use annulet_ring::Slot;
 use bytes::{Buf, BytesMut};
 
 use super::replies::ReplyIndex;
@@ -39,6 +40,8 @@ pub(crate) struct HeldReplies {
     /// once, the connection is woken only once for a whole pipeline.
     ticket: Ticket,
     wait: TicketWait,
+    /// The slot of the latest write in `queue` that the replicas or the disk have to acknowledge.
+    write_slot: Option<Slot>,
     /// Completes when the CLIENT TRACKING invalidations of the first reply's command have reached the other nodes. It is set only
     /// while that reply waits for nothing else.
     arrival: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -61,6 +64,8 @@ struct HeldReply {
 /// The request whose reply is to be held.
 #[derive(Clone, Copy)]
 pub(crate) struct HeldRequest<'a> {
+    /// The first of its slots.
+    pub(crate) slot: Option<Slot>,
     pub(crate) spec: &'static Spec,
     pub(crate) args: RequestArgs<'a>,
     pub(crate) execution: Execution,
@@ -93,6 +98,13 @@ impl ConnectionState {
         }
     }
 
+    /// Returns the slot of a write of this connection that a failure of this node could still undo, if its commands have to keep their order.
+    /// A later write must not take effect anywhere that would survive that failure (R38).
+    #[inline]
+    pub(crate) fn held_write(&self) -> Option<Slot> {
+        self.held.borrow().as_ref()?.write_slot.filter(|_| self.is_ordered())
+    }
+
     /// Holds back the reply for `reply_index` until the acknowledgements that `hold` names have arrived from replicas, the disk or
     /// other nodes.
     #[inline(never)]
@@ -109,7 +121,10 @@ impl ConnectionState {
         );
         let mut held = self.held.borrow_mut();
         let held = held.get_or_insert_default();
-        let HeldRequest { spec, args, execution, ran_ms } = request;
+        let HeldRequest { slot, spec, args, execution, ran_ms } = request;
+        if spec.is_write() && !hold.ticket.is_empty() {
+            held.write_slot = slot;
+        }
         let excerpt_start = held.excerpts.len();
         args.write_excerpt(&mut held.excerpts);
         held.queue.push_back(HeldReply {
@@ -184,6 +199,11 @@ impl ConnectionState {
             held.ticket = Ticket::default();
             held.queue.iter().for_each(|reply| held.ticket.merge(&reply.hold.ticket));
             replies.set_held_bytes(held.bytes.len());
+            let has_writes = held.queue.iter().any(|it| it.spec.is_write());
+            if held.write_slot.take_if(|_| !has_writes).is_some() && self.has_any_queued() {
+                // The backlog may go on.
+                self.wake.raise();
+            }
         }
         if held.queue.is_empty()
             && (held.memory_bytes() > KEPT_BYTES_MAX

@@ -410,6 +410,7 @@ impl ConnectionState {
             ReplyState::Held(report, hold) => {
                 self.record(spec, report, reply);
                 let request = HeldRequest {
+                    slot: command.slots.first().copied(),
                     spec,
                     args: RequestArgs::Encoded(&command.request),
                     execution: Execution::of(report),

@@ -273,7 +273,7 @@ impl Transaction<'_, '_> {
     /// Runs an attempt to its end. Returns `None` if it has committed.
     ///
     /// # Errors
-    /// `-INDETERMINATE`.
+    /// `-INDETERMINATE`, or the error of a transaction that has timed out before the attempt.
     async fn run_attempt(&mut self, attempt: &mut Attempt) -> Result<Option<Obstacle>, Error> {
         let is_overdue =
             |keys: &&Vec<usize>| self.sender.is_overdue(&attempt.view, self.slots[keys[0]]);
@@ -284,6 +284,12 @@ impl Transaction<'_, '_> {
         {
             let reason = (self.caller == CommitCaller::Batch).then_some(WaitReason::Overloaded);
             return Ok(Some(Obstacle::Blocked(keys.clone(), reason)));
+        }
+        // An anchor that hangs would keep the keys of all intents locked, because nobody could tell whether it has decided.
+        if !attempt.prepared.is_empty()
+            && self.sender.is_quiet(&attempt.view, attempt.header.anchor)
+        {
+            self.wait_for(attempt.decided.clone(), None).await?;
         }
         let began_ms = clock::boot_millis();
         let mut phase = CommitPhase::Preparing;
@@ -542,6 +548,7 @@ impl Transaction<'_, '_> {
             view.began(slot) > epoch
                 || view.has_failed_since(slot, epoch)
                     && node.durability.replication.may_lose_writes_in_failover()
+                    && !(view.policy().is_sync() && attempt.view.policy().is_sync())
         })
     }
 

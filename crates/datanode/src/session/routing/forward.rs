@@ -69,7 +69,7 @@ fn advance(shared: &Rc<ConnectionState>) {
             shared.tried_at(change(&shared.node));
             order.advance(&mut LocalExecutor { shared });
         }
-        if !order.is_backlog_due() {
+        if !order.is_backlog_due() || shared.held_write().is_some() {
             break;
         }
         pipeline::start_next(shared, &mut order, |command| spawn(shared, command, 0));

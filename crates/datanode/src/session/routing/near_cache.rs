@@ -28,12 +28,12 @@ pub(super) fn answer(
     let first_key = request.spec.keys.first(request.args).map(|at| request.args.at(at));
     let cache = &node.network.near_cache;
     first_key.is_some_and(|key| cache.note_command(key, request.spec.is_write()))
-// The read must not overtake an earlier command of its connection.
-&& !shared.has_queued(slots)
-&& look_up(&shared, request.head(), slot, encoded, |bytes| {
-connection.reply(|reply| reply.raw(bytes));
-node.stats.calls.count(number(request.spec), 1);
-})
+        // The read must not overtake an earlier command of its connection.
+        && !shared.has_queued(slots)
+        && look_up(&shared, request.head(), slot, encoded, |bytes| {
+            connection.reply(|reply| reply.raw(bytes));
+            node.stats.calls.count(number(request.spec), 1);
+        })
 }
 
 /// Appends the reply to a read of a batch to `out`, if the near cache has it. Returns false if the read has to be forwarded.
@@ -59,12 +59,12 @@ fn look_up(
     let RequestHead { spec, db, version } = head;
     let node = &shared.node;
     if !spec.is_near_cacheable()
-|| request.len() > REQUEST_BYTES_MAX
-|| shared.mode == Mode::Cluster
-// A client with CLIENT TRACKING has a cache of its own, which is kept consistent with the replies of owners.
-|| shared.tracker_id.get() != 0
-// Each miss has to publish an event.
-|| node.pubsub.key_events.has_misses()
+        || request.len() > REQUEST_BYTES_MAX
+        || shared.mode == Mode::Cluster
+        // A client with CLIENT TRACKING has a cache of its own, which is kept consistent with the replies of owners.
+        || shared.tracker_id.get() != 0
+        // Each miss has to publish an event.
+        || node.pubsub.key_events.has_misses()
     {
         return false;
     }

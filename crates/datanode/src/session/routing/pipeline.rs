@@ -78,16 +78,19 @@ pub(super) fn start_next(
         return;
     }
     let Some(slots) = order.backlog.waiting().front().map(|it| it.slots.clone()) else { return };
-    // The time in the backlog does not count towards the timeout, unless the owner has let an earlier command fail. Otherwise each command
+    // The time in the backlog does not count towards the timeout, unless the owner has failed meanwhile. Otherwise each command
     // of a long pipeline would wait for the same owner anew.
     let view = shared.node.topology.view();
     let has_failed = order.backlog.failed_slots().iter().any(|failed| {
         slots.iter().any(|slot| view.owner_index(*slot) == view.owner_index(*failed))
     });
     let since_ms = order.backlog.tried_ms.take().unwrap_or_else(clock::boot_millis);
+    let outages =
+        slots.iter().filter_map(|slot| shared.node.network.unreachable.outage(view.owner(*slot)?));
+    let since_ms = outages.map(|it| it.since_ms).fold(since_ms, u64::min);
     while let Some(mut command) = order.backlog.pop_if(|it| it.slots == slots) {
         if !has_failed {
-            command.arrival_ms = since_ms;
+            command.arrival_ms = command.arrival_ms.max(since_ms);
         }
         order.wait(command).into_iter().for_each(&spawn);
         // The slot queues keep only the commands of one slot in order.
@@ -119,6 +122,8 @@ fn plan(shared: &ConnectionState, backlog: &Backlog) -> Plan {
     let (mut reads, mut remote_reads) = (0, 0);
     let mut is_reading_remotely = false;
     let mut previous = None;
+    // A write on this node then has to pass the reply gate before the next one may run.
+    let is_gated = shared.node.durability.replication.has_sync_replicas();
     for command in waiting.iter().take(COMMANDS_MAX).take_while(|it| is_batchable(it, first)) {
         bytes += command.request.len();
         if bytes > BYTES_MAX {
@@ -126,8 +131,8 @@ fn plan(shared: &ConnectionState, backlog: &Backlog) -> Plan {
         }
         let slot = command.slots[0];
         let is_read = !command.head.spec.has_effects();
-        let needs_trip =
-            previous.replace(slot) != Some(slot) && shared.node.topology.is_remote(slot);
+        let needs_trip = previous.replace(slot) != Some(slot)
+            && (!is_read && is_gated || shared.node.topology.is_remote(slot));
         round_trips += usize::from(needs_trip && !(is_read && is_reading_remotely));
         is_reading_remotely = is_read && (is_reading_remotely || needs_trip);
         if is_read && reads == count {

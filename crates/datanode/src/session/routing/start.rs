@@ -55,7 +55,12 @@ pub(crate) fn run_or_queue(
             priority: ReplyPriority::Next(connection.shared.reply_class()),
         };
         if !connection.shared.replies.borrow().is_empty() {
-            if run_behind_replies(connection, node, &call, request, slots).is_ok() {
+            // The log has the writes of all slots in their order, but each slot has its own replicas.
+            let may_overtake = spec.is_write()
+                && node.durability.replication.is_enabled()
+                && connection.shared.held_write().is_some_and(|held| slots != [held]);
+            if !may_overtake && run_behind_replies(connection, node, &call, request, slots).is_ok()
+            {
                 return;
             }
         } else {
@@ -69,7 +74,7 @@ pub(crate) fn run_or_queue(
                     }
                     ReplyState::Held(report, hold) => {
                         shared.record(spec, report, reply.since(start));
-                        hold_output(connection, request, report, hold, start);
+                        hold_output(connection, (request, slots), report, hold, start);
                     }
                 };
             }
@@ -104,7 +109,7 @@ fn run_behind_replies(
             }
             ReplyState::Held(report, hold) => {
                 connection.shared.record(call.spec, report, &out[start..]);
-                let request = held_request(&connection.shared, request, report);
+                let request = held_request(&connection.shared, request, slots, report);
                 held = Some((request, hold.clone(), SmallVec::from(&out[start..])));
                 out.truncate(start);
             }
@@ -122,9 +127,11 @@ fn run_behind_replies(
 fn held_request<'a>(
     shared: &ConnectionState,
     request: &Request<'a>,
+    slots: &[Slot],
     report: &CallReport,
 ) -> HeldRequest<'a> {
     HeldRequest {
+        slot: slots.first().copied(),
         spec: request.spec,
         args: request.encoded.map_or(RequestArgs::Parsed(request.args), RequestArgs::Encoded),
         execution: Execution::of(report),
@@ -137,7 +144,7 @@ fn held_request<'a>(
 #[inline(never)]
 fn hold_output(
     connection: &mut Connection,
-    request: &Request<'_>,
+    (request, slots): (&Request<'_>, &[Slot]),
     report: &CallReport,
     hold: &Hold,
     start: usize,
@@ -153,7 +160,7 @@ fn hold_output(
         connection.socket.reply(connection.session.version).error(&reply_too_large());
     }
     let reply_index = connection.shared.reserve_reply();
-    let request = held_request(&connection.shared, request, report);
+    let request = held_request(&connection.shared, request, slots, report);
     connection.shared.hold(reply_index, request, hold, &connection.socket.output[start..]);
     connection.socket.truncate_output(start);
 }
@@ -173,6 +180,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let is_ordered = shared.is_ordered();
     // The first command of a pipeline waits for the others too, so that they can form a batch.
     let needs_backlog = order.needs_backlog(slots, is_ordered)
+        || head.spec.is_write() && shared.held_write().is_some()
         || is_ordered && request.is_followed && slots.len() == 1 && !head.db.is_unsharded();
     if let [slot] = slots[..]
         && !needs_backlog

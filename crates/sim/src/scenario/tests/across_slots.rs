@@ -36,7 +36,8 @@ fn a_command_waits_for_the_rest_of_a_transaction_and_the_slow_log_says_so() {
     apply.release();
     reader.read().is("1");
     client.read().is([1, 1]);
-    assert!(owner.call("SLOWLOG GET").to_string().contains("key lock on"));
+    let entry_of_get = owner.call("SLOWLOG GET 1").item(0);
+    assert!(format!("{:?}", entry_of_get.value).contains("key lock on"), "{entry_of_get}");
     assert_eq!(entry.info("annulet_transaction_commits"), 1);
     owner.wait_for_info("annulet_open_intents", 0);
 }
@@ -219,4 +220,68 @@ fn a_job_is_not_seen_before_the_data_that_its_pipeline_has_stored_first() {
         client.read().is(1);
         entry.call(["LPOP", queue]).is("job");
     }
+}
+
+#[test]
+fn a_job_is_not_pushed_before_its_data_has_reached_the_replica() {
+    let nodes: [Node; 4] = cluster::with().replicas(1).start();
+    let entry = nodes[0];
+    let data = &entry.key();
+    let replica = cluster::replica(data);
+    // The queue is on another node, or on the same node with another replica.
+    for is_local in [false, true] {
+        let queue = &key_in(|slot| {
+            let holders = cluster::holders(slot);
+            !holders.contains(&replica) && (holders[0] == entry) == is_local
+        });
+        let mut client = entry.connect();
+        entry.delay_link_to(replica, Duration::from_millis(200));
+        client.send_all([["SET", data, "payload"], ["RPUSH", queue, "job"]]);
+        run_for(Duration::from_millis(100));
+        cluster::owner(queue).call(["LLEN", queue]).is(0);
+        client.read().ok();
+        client.read().is(1);
+    }
+}
+
+#[test]
+fn a_node_that_hangs_does_not_become_the_anchor_of_intents() {
+    let [entry, healthy, hung] = cluster::start();
+    let [b, c] = &[healthy, hung].map(Node::key);
+    let mut client = entry.connect();
+    client.call(["MSET", c, "1", b, "1"]).ok();
+    run_for(Duration::from_millis(100));
+    hung.pause();
+    client.send(["MSET", c, "2", b, "2"]);
+    run_for(Duration::from_secs(1));
+    healthy.call(["GET", b]).is("1");
+    hung.resume();
+    client.read().ok();
+}
+
+#[test]
+fn a_script_in_a_transaction_uses_only_its_own_slot() {
+    let [node] = cluster::start();
+    let mut client = node.connect();
+    client.multi([
+        &["SET", "{b}", "1"][..],
+        &["EVAL", "return redis.call('INCR', '{b}count')", "1", "{a}"],
+    ]);
+    let reply = client.call("EXEC");
+    assert!(reply.to_string().contains("is sharded"), "{reply}");
+    node.call("GET {b}count").is(NIL);
+}
+
+#[test]
+fn sort_waits_for_a_locked_key_that_its_pattern_names() {
+    let [entry, owner] = cluster::start();
+    let list = &format!("{{{}}}", owner.key());
+    owner.call(["RPUSH", list, "1"]).is(1);
+    let mut client = queue_increments(entry, &[&entry.key(), &format!("{list}1")]);
+    let apply = exec_until(&mut client, entry, owner, FINISH);
+    let mut reader = owner.connect();
+    reader.send(["SORT", list, "GET", &format!("{list}*")]);
+    run_for(Duration::from_millis(50));
+    apply.release();
+    reader.read().is(["1"]);
 }

@@ -239,7 +239,8 @@ fn commands_for_an_unreachable_owner_time_out_together_in_a_paused_pipeline() {
         client.read().succeeds();
     }
     assert!(now() - began < Duration::from_secs(15), "{:?}", now() - began);
-    assert_eq!(fast.info("keyspace_hits"), 60);
+    // The first batch of reads is given up, so one read runs twice.
+    assert_eq!(fast.info("keyspace_hits"), 61);
 }
 
 #[test]
