@@ -133,7 +133,10 @@ fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
     );
     assert_eq!(texts(call(&mut admin, "ACL USERS")), ["admin", "default", "saved"]);
     assert_error(&mut Client::connect(other), "PING", "NOAUTH");
-    call(&mut admin, "ACL SETUSER backup on >pw %R~* +@read +info +select +function|dump");
+    call(
+        &mut admin,
+        "ACL SETUSER backup on >pw %R~* +@read +info +select +multi +exec +function|dump",
+    );
     let backup =
         ["backup", "dump.rdb", "--node", &address(other), "--user", "backup", "--password", "pw"];
     cluster.settle();

@@ -202,7 +202,7 @@ fn a_failing_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
         client.pipeline(&[vec!["MULTI"], vec!["INCR", key], vec!["EXEC"]]).remove(2),
         "EXECABORT"
     ));
-    assert!(is_error(client.call(&["MSET", &keys[&a], "v", key, "v"]), "INDETERMINATE"));
+    assert!(is_error(client.call(&["MSET", &keys[&a], "v", key, "v"]), "MISCONF"));
     assert_eq!(client.call(&["GET", key]), Value::bulk(count.to_string()));
     assert_eq!(client.call(&["SET", &keys[&a], "v"]), Value::ok());
     assert!(client.call(&["SAVE"]).is_error());

@@ -517,15 +517,17 @@ fn a_chunked_mget_never_returns_an_error_in_place_of_a_value() {
     let values = intact().map(|number| Value::bulk(value(number))).collect();
     assert!(client.call(&mget(&mut intact())) == Value::Array(values));
     // The damaged value is in a later chunk, and the reply up to there is still buffered.
-    let missing = KEYS..KEYS + 600;
-    let short = mget(&mut intact().take(20).chain(missing).chain([damaged]));
+    let missing = KEYS..KEYS + 10_000;
+    let short = mget(&mut intact().take(20).chain(missing.clone()).chain([damaged]));
     assert!(client.call(&short).text().starts_with("IOERR"));
     // The reply has begun by then. A client would take whatever follows it for a value.
     let mut subscriber = Client::connect_resp3(port);
     let mut received = Vec::new();
     subscriber.call(&["SUBSCRIBE", "channel"]);
-    let pipeline =
-        [request(&mget(&mut intact().chain([damaged]))), request(&["SET", "later", "1"])];
+    let pipeline = [
+        request(&mget(&mut intact().chain(missing).chain([damaged]))),
+        request(&["SET", "later", "1"]),
+    ];
     subscriber.send(&pipeline.concat()).expect("sent");
     subscriber.socket().peek(&mut [0]).expect("the reply begins");
     client.call(&["PUBLISH", "channel", "message"]);

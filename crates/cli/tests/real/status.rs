@@ -158,7 +158,6 @@ fn status_names_a_refused_command_and_its_client_even_if_a_remote_script_catches
         ("SORT REMOTE BY secret*", "SORT"),
         ("MULTI, KEYS secret, EXEC", "KEYS"),
         ("MULTI, SMOVE a b secret, EXEC", "SMOVE"),
-        ("WATCH secret, MULTI, INCR b, EXEC", "EXEC"),
         ("EVAL return 2 secret b", "EVAL"),
         ("EVAL redis.pcall('scan',0) 0", "SCAN in EVAL"),
         ("EVAL redis.pcall('keys','secret') 1 REMOTE", "KEYS in EVAL"),

@@ -21,13 +21,13 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Hands the slots of this node to their replicas, closes its clients, and leaves the in-sync replicas of other
-/// slots. Does nothing without a NameNode, or if no other node stays that shares a slot with this one.
+/// slots. Does nothing without a NameNode, or if this node is no replica and has none that stays.
 pub(crate) async fn run(node: &Node) {
     let me = node.topology.me();
     let view = node.topology.view();
-    if !node.network.has_namenode()
-        || !(has_successor(&view, &me) || is_awaited_replica(&view, &me))
-    {
+    // An owner that stops too waits for its replicas to take over, until it hears that they stop.
+    let is_replica = Slot::all().any(|slot| view.replicas(slot).contains(&me));
+    if !node.network.has_namenode() || !(has_successor(&view, &me) || is_replica) {
         return;
     }
     node.lifecycle.is_restarting.store(true, SeqCst);

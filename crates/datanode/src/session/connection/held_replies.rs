@@ -199,11 +199,8 @@ impl ConnectionState {
             held.ticket = Ticket::default();
             held.queue.iter().for_each(|reply| held.ticket.merge(&reply.hold.ticket));
             replies.set_held_bytes(held.bytes.len());
-            let has_writes = held.queue.iter().any(|it| it.spec.is_write());
-            if held.write_slot.take_if(|_| !has_writes).is_some() && self.has_any_queued() {
-                // The backlog may go on.
-                self.wake.raise();
-            }
+            held.write_slot =
+                held.write_slot.filter(|_| held.queue.iter().any(|it| it.spec.is_write()));
         }
         if held.queue.is_empty()
             && (held.memory_bytes() > KEPT_BYTES_MAX

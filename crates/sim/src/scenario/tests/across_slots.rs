@@ -109,7 +109,10 @@ fn counts_after_a_late_decision() -> Reply {
     let [entry, anchor, owner] = cluster::with().setting("forward_timeout_ms", "20000").start();
     let [a, b] = &[anchor, owner].map(Node::key);
     let mut client = queue_increments(entry, &[a, b]);
-    let decide = exec_until(&mut client, entry, anchor, "FWD");
+    // The first frame asks whether the anchor runs.
+    let trap = Trap::set_after(1, entry, anchor, "FWD");
+    client.send("EXEC");
+    let decide = trap.wait();
     owner.call(["GET", b]).is(NIL);
     decide.release();
     client.read().is([1, 1]);

@@ -57,7 +57,7 @@ fn a_read_does_not_see_the_write_behind_it_when_both_are_in_doubt() {
 #[test]
 fn a_short_pipeline_over_several_nodes_is_answered_with_one_write() {
     let [near, b, c, d] = cluster::with().replicas(1).start();
-    let requests = [near, b, c, near, d].map(|owner| format!("INCR {}", owner.key()));
+    let requests = [b, near, c, near, d].map(|owner| format!("INCR {}", owner.key()));
     let mut client = near.connect();
     let mut observer = near.connect();
     let mut writes = || {
