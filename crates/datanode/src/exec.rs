@@ -30,6 +30,7 @@ mod admission;
 pub(crate) mod blocking;
 pub(crate) mod call;
 pub(crate) mod gather;
+mod invocation;
 mod invoke;
 mod key_counts;
 mod key_locks;

@@ -13,15 +13,13 @@ use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::protection::ProtectedSlots;
 use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
-use annulet_commands::{Flags, visit_requests};
+use annulet_commands::{Flags, Spec, visit_requests};
 use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::value::{Stream, StreamId};
 use annulet_store::{Db, Effect, SlotGuard, TransactionId, UnixMillis, Value};
 
-use crate::exec::call::Call;
-use crate::exec::step::{FinishAction, Step};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::state::stats;
@@ -80,44 +78,56 @@ pub(crate) fn sequences(guards: &mut [SlotGuard<'_, SlotRole>]) -> Vec<u64> {
     guards.iter_mut().map(|guard| guard.entries().sequence()).collect()
 }
 
+/// The steps of a transaction across slots that run or apply its commands.
+#[derive(Clone, Copy)]
+pub(crate) enum CommitStep {
+    Prepare(TransactionId),
+    Decide,
+    Apply(TransactionId),
+}
+
 /// Notes a command that has run, under the slot's lock. `before` is the number of the slot's latest effect before it.
-pub(crate) fn ran(node: &Node, guard: &mut SlotGuard<'_, SlotRole>, before: u64, call: &Call<'_>) {
+pub(crate) fn ran(
+    node: &Node,
+    guard: &mut SlotGuard<'_, SlotRole>,
+    before: u64,
+    (spec, db, args): (&Spec, Db, Args<'_>),
+    step: Option<CommitStep>,
+) {
     let words =
         |args: Args<'_>| [0, 1, 2].map(|index| args.get(index).unwrap_or_default().to_vec());
-    let (slot, after) = (guard.slot(), guard.entries().sequence());
+    let slot = guard.slot();
+    let after = guard.entries().sequence();
     let ran = ExecutedCommand {
         at: sim::elapsed(),
         process: (sim::host(), sim::boot_number()),
         node: node.topology.me(),
         slot,
         epoch: guard.companion().epoch(),
-        db: call.db,
-        write: call.spec.is_write(),
+        db,
+        write: spec.is_write(),
         sequence: (before, after),
-        args: words(call.args),
+        args: words(args),
     };
     let mut nested = Vec::new();
-    if call.spec.flags.contains(Flags::TRANSACTION_PARTS) {
-        visit_requests(call.args, |args| {
-            if args.get(1).is_some_and(|key| call.db.slot_of(key) == slot) {
+    if spec.flags.contains(Flags::TRANSACTION_PARTS) {
+        visit_requests(args, |args| {
+            if args.get(1).is_some_and(|key| db.slot_of(key) == slot) {
                 nested.push(words(args));
             }
             true
         });
     }
     // The commands of a transaction across slots count when they take effect.
-    let effective =
-        PREPARED.with_borrow_mut(|prepared| match call.step.filter(|_| after != before) {
-            Some(Step::Prepare { attempt, .. }) => {
-                prepared.insert((attempt.id, slot), nested);
-                Vec::new()
-            }
-            Some(Step::Decide { .. }) => nested,
-            Some(Step::Finish { action: FinishAction::Apply, attempt, .. }) => {
-                prepared.get(&(attempt.id, slot)).cloned().unwrap_or_default()
-            }
-            _ => Vec::new(),
-        });
+    let effective = PREPARED.with_borrow_mut(|prepared| match step.filter(|_| after != before) {
+        Some(CommitStep::Prepare(id)) => {
+            prepared.insert((id, slot), nested);
+            Vec::new()
+        }
+        Some(CommitStep::Decide) => nested,
+        Some(CommitStep::Apply(id)) => prepared.get(&(id, slot)).cloned().unwrap_or_default(),
+        _ => Vec::new(),
+    });
     RAN.with_borrow_mut(|all| {
         all.push(ran.clone());
         all.extend(effective.into_iter().map(|args| ExecutedCommand {

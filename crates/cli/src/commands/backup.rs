@@ -91,11 +91,18 @@ impl From<CliError> for AttemptError {
     }
 }
 
-/// Returns the cursor, the chunk and the urgent slots in a reply to DUMPSLOT.
-fn parse_reply(reply: &Value) -> Result<(&[u8], &[u8], &[Value]), AttemptError> {
+/// A reply to DUMPSLOT.
+struct DumpReply<'a> {
+    cursor: &'a [u8],
+    chunk: &'a [u8],
+    /// The slots that should be read next.
+    slots: &'a [Value],
+}
+
+fn parse_reply(reply: &Value) -> Result<DumpReply<'_>, AttemptError> {
     match (reply, reply.as_elements()) {
-        (_, Some([Value::Bulk(cursor), Value::Bulk(chunk), Value::Array(urgent)])) => {
-            Ok((cursor, chunk, urgent))
+        (_, Some([Value::Bulk(cursor), Value::Bulk(chunk), Value::Array(slots)])) => {
+            Ok(DumpReply { cursor, chunk, slots })
         }
         (Value::Error(error), _) => Err(AttemptError::Refused(error.clone())),
         _ => Err(malformed().into()),
@@ -186,7 +193,8 @@ impl BackupFile {
             true => "the sharded databases".to_owned(),
             false => format!("unsharded database {db}"),
         };
-        let (mut attempts, mut pause) = (0, FIRST_PAUSE);
+        let mut attempts = 0;
+        let mut pause = FIRST_PAUSE;
         target.select(db);
         let mut version = topology_version(target).await?;
         loop {
@@ -235,7 +243,7 @@ impl BackupFile {
             };
         let mut open = VecDeque::new();
         for (key, reply) in keys.iter().zip(&begun) {
-            let cursor = parse_reply(reply)?.0.to_vec();
+            let cursor = parse_reply(reply)?.cursor.to_vec();
             open.extend((cursor != b"0").then(|| OpenDump {
                 key,
                 cursor,
@@ -250,7 +258,7 @@ impl BackupFile {
             for (mut dump, mut reply) in batch.into_iter().zip(target.pipeline(&requests).await?) {
                 loop {
                     progress.stop.check()?;
-                    let (cursor, chunk, slots) = parse_reply(&reply)?;
+                    let DumpReply { cursor, chunk, slots } = parse_reply(&reply)?;
                     urgent.extend(slots.iter().filter_map(Value::as_integer));
                     dump.cursor = cursor.to_vec();
                     let entries =

@@ -8,15 +8,15 @@ use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, e
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
-use super::call::{Call, NotRun};
-use super::call::{changes_only_watchers, needs_commit};
+use super::call::{Call, NotRun, changes_only_watchers, needs_commit};
 use super::key_locks::{self, LockRefusal};
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
 use super::recall;
 use super::step::{Step, StepRefusal};
 use crate::durability::positions::DiskFault;
-use crate::exec::invoke::{Invocation, wait_for_reply_room};
+use crate::exec::invocation::Invocation;
+use crate::exec::invoke::wait_for_reply_room;
 use crate::memory::spill::{self, SpillRoom};
 use crate::node::Node;
 use crate::state::clients::reply_room::LARGE_REPLY_BYTES;

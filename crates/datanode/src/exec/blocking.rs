@@ -29,7 +29,7 @@ use super::unblock::{
     Attempt, call_of, head_of, is_given_up, is_orphaned, priority_of, retry, run, serve_keys,
 };
 use crate::blocked_clients::{BlockedRequest, SharedCompletion, Waiter, WaiterState};
-use crate::exec::invoke::Invocation;
+use crate::exec::invocation::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::memory::spill;
 use crate::node::Node;

@@ -16,7 +16,7 @@ use super::admission::{Refusal, admit, no_replicas, switched_error};
 use super::call::{Call, NotRun};
 use super::key_counts::read_counts;
 use super::scan::COMPARED_BYTES_MAX;
-use crate::exec::invoke::Invocation;
+use crate::exec::invocation::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::node::Node;
 use crate::state::stall::Stall;

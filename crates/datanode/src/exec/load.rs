@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use tokio::sync::SemaphorePermit;
 
 use super::call::{NotRun, OwnedCall};
-use super::invoke::Invocation;
+use super::invocation::Invocation;
 use super::run::run_any;
 use crate::gated::Gated;
 use crate::memory::spill;

@@ -9,7 +9,7 @@ use annulet_store::{OwnedEntries, SlotGuard};
 use bytes::BytesMut;
 
 use super::call::{Call, NotRun, Slots, is_null, outcome_unknown};
-use super::invoke::Invocation;
+use super::invocation::Invocation;
 use crate::durability::dedup::PriorOutcome;
 use crate::gated::PUBLISHED_LATER;
 use crate::state::buffer_budget::BufferClass;
@@ -202,8 +202,25 @@ impl<'n> LockedSlots<'_, 'n> {
 
     #[cfg(annulet_sim)]
     pub(super) fn sim_record(&mut self, call: &Call<'_>, before: Vec<u64>) {
+        use super::step::{FinishAction, Step};
+        use crate::sim_hooks::{self, CommitStep};
+
+        let step = match call.step {
+            Some(Step::Prepare { attempt, .. }) => Some(CommitStep::Prepare(attempt.id)),
+            Some(Step::Decide { .. }) => Some(CommitStep::Decide),
+            Some(Step::Finish { action: FinishAction::Apply, attempt, .. }) => {
+                Some(CommitStep::Apply(attempt.id))
+            }
+            _ => None,
+        };
         for (guard, before) in self.guards.iter_mut().zip(before) {
-            crate::sim_hooks::ran(self.invocation.node, guard, before, call);
+            sim_hooks::ran(
+                self.invocation.node,
+                guard,
+                before,
+                (call.spec, call.db, call.args),
+                step,
+            );
         }
     }
 }

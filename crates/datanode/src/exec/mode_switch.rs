@@ -12,7 +12,7 @@ use annulet_store::{Db, SpilledValue, UnixMillis, split_effects};
 
 use super::admission::admit;
 use super::call::{Call, RequestHead};
-use super::invoke::Invocation;
+use super::invocation::Invocation;
 use super::wait::count_acknowledgements;
 use crate::memory::spill;
 use crate::node::Node;

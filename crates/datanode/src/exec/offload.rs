@@ -18,7 +18,7 @@ use super::call::{NotRun, OwnedCall, Slots};
 use super::load::{self, PinnedValues};
 use super::recall;
 use crate::exec::call::Call;
-use crate::exec::invoke::Invocation;
+use crate::exec::invocation::Invocation;
 use crate::exec::locked_slots::LockedSlots;
 use crate::gated::Gated;
 use crate::node::Node;

@@ -9,7 +9,7 @@ use annulet_store::varint::{ByteReader, put_bytes};
 use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
 
 use super::call::{Call, is_null};
-use super::invoke::Invocation;
+use super::invocation::Invocation;
 use super::step::{Decision, FinishAction, Step, StepRefusal};
 use super::supervisor;
 use crate::node::Node;

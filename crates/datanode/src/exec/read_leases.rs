@@ -8,7 +8,7 @@ use bytes::BytesMut;
 
 use super::admission::admit;
 use super::call::Call;
-use super::invoke::Invocation;
+use super::invocation::Invocation;
 use super::locked_slots::LockedSlots;
 use crate::gated::Hold;
 use crate::node::Node;

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::admission::{Refusal, admit, switched_error};
 use super::call::{Call, NotRun};
 use super::recall;
-use crate::exec::invoke::Invocation;
+use crate::exec::invocation::Invocation;
 use crate::gated::Executed;
 use crate::node::Node;
 use crate::state::lock_time::measured;

@@ -8,7 +8,7 @@ use annulet_ring::{Slot, SlotSet};
 use super::admission::{Refusal, admit, switched_error};
 use super::call::{Call, NotRun};
 use super::key_counts::read_counts;
-use crate::exec::invoke::Invocation;
+use crate::exec::invocation::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::node::Node;
 use crate::state::slots::busy::busy_error;

@@ -15,7 +15,7 @@ use annulet_store::{Db, Entries};
 
 use super::admission::{disk_error, no_replicas};
 use super::call::Call;
-use super::invoke::Invocation;
+use super::invocation::Invocation;
 use crate::durability::log_queue::LogQueue;
 use crate::node::Node;
 use crate::state::lock_time::recent_cpu_micros;

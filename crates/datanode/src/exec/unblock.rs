@@ -13,7 +13,7 @@ use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, RequestHead, is_null};
 use super::locked_slots::LockedSlots;
 use crate::blocked_clients::{BlockedRequest, DbKey, SharedCompletion, Waiter, WaiterState};
-use crate::exec::invoke::Invocation;
+use crate::exec::invocation::Invocation;
 use crate::gated::Gated;
 use crate::node::Node;
 use crate::state::clients::reply_room::{ReplyClass, ReplyPriority};

@@ -21,9 +21,9 @@ pub(crate) use self::pending::DeferredSlots;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{Flags, Group};
+use annulet_commands::{Flags, Group, Spec};
 use annulet_net::clock;
-use annulet_resp::Version;
+use annulet_resp::{Args, Version};
 use annulet_store::{Db, UnixMillis};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
@@ -37,8 +37,8 @@ use super::link::wire::forward::{Decoded, ForwardRequest, ForwardResult, ResultW
 use super::link::wire::parse_request;
 use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
-use crate::exec::call::Slots;
-use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, slots_of};
+
+use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
 use crate::exec::step::{Step, StepRefusal};
 use crate::gated::{Hold, ReplyState};
@@ -298,6 +298,29 @@ impl FrameHeader {
         Some((pending.indices.remove(place).0, done))
     }
 
+    /// Returns the call for the command at `index`, without its id and its step.
+    #[inline(always)]
+    fn call<'a>(
+        &self,
+        spec: &'static Spec,
+        args: Args<'a>,
+        index: u32,
+        now_micros: u64,
+    ) -> Call<'a> {
+        Call {
+            spec,
+            args,
+            db: self.db,
+            now: UnixMillis(now_micros / 1000),
+            is_blocked: false,
+            dedup: None,
+            step: None,
+            tracker_id: self.tracker_id,
+            routed_by: self.topology,
+            priority: self.priority_of(index),
+        }
+    }
+
     fn priority_of(&self, index: u32) -> ReplyPriority {
         if index == u32::from(self.priority.1) { self.priority.0 } else { ReplyPriority::Early }
     }
@@ -408,18 +431,10 @@ impl FrameHeader {
             let start = out.len();
             let dedup = decode_id(ids, self.origin, index, self.count)
                 .map(|it| DedupRequest { precedes_write: request.precedes_write, ..it });
-            let now = UnixMillis(began_micros / 1000);
             let call = Call {
-                spec,
-                args,
-                db: self.db,
-                now,
-                is_blocked: false,
                 dedup: dedup.as_ref(),
                 step: commands.step,
-                tracker_id: self.tracker_id,
-                routed_by: self.topology,
-                priority: self.priority_of(index),
+                ..self.call(spec, args, index, began_micros)
             };
             let slots = match commands.step.and_then(Step::slots) {
                 Some(slots) => Slots::from(slots),

@@ -45,7 +45,9 @@ struct OpenAttempt {
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     let work = async {
         let mut open = BTreeMap::new();
-        for round in 1_u64.. {
+        let mut round = 0;
+        loop {
+            round += 1;
             tokio::time::sleep(INTERVAL).await;
             if node.slots.has_keyspace() {
                 open = examine(&node, &worker, open).await;
@@ -67,7 +69,9 @@ async fn examine(
     let attempts = collect(node).await;
     let now_ms = clock::boot_millis();
     let view = node.topology.view();
-    let (mut open, mut intents, mut silent_anchor) = (BTreeMap::new(), 0, None);
+    let mut open = BTreeMap::new();
+    let mut intents = 0;
+    let mut silent_anchor = None;
     for (id, (attempt, slots)) in attempts {
         let state = before.remove(&id).unwrap_or_else(|| {
             Rc::new(OpenAttempt { seen_ms: now_ms, next_ms: Cell::new(0), is_known: false.into() })
@@ -81,7 +85,9 @@ async fn examine(
         let has_origin = view.members_in_service().any(|it| it.node.inc.0 as u64 == id.origin);
         if now_ms >= state.next_ms.get() && (now_ms >= due_ms || !has_origin) {
             state.next_ms.set(u64::MAX);
-            let (node, worker, state) = (Arc::clone(node), Rc::clone(worker), Rc::clone(&state));
+            let node = Arc::clone(node);
+            let worker = Rc::clone(worker);
+            let state = Rc::clone(&state);
             tokio::task::spawn_local(async move {
                 let sender = StepSender { node: &node, worker: &worker, tracker_id: 0 };
                 state.next_ms.set(resolve(sender, &attempt, slots, &state).await);

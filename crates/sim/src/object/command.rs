@@ -126,8 +126,8 @@ impl Command {
 
     /// Returns a pipeline of commands on single keys of a spread object, each in another slot than the one before.
     pub(crate) fn random_pipeline(random: &mut Random) -> Vec<Self> {
-        let (first, write_percent) =
-            (random.below(MEMBERS.into()), [0, 50, 100][random.below(3) as usize]);
+        let first = random.below(MEMBERS.into());
+        let write_percent = [0, 50, 100][random.below(3) as usize];
         let command = |position| {
             let member = (position % u64::from(MEMBERS)) as u8;
             if random.percent(write_percent) {

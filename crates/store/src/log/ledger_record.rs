@@ -129,7 +129,8 @@ impl LedgerRecord {
         let lock_bytes = reader.number()?.checked_mul(8)?;
         let (locks, _) = reader.take(lock_bytes)?.as_chunks();
         let locks: KeyLocks = locks.iter().map(|it| KeyLock(u64::from_le_bytes(*it))).collect();
-        let (payload, effects) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+        let payload = reader.bytes()?.to_vec();
+        let effects = reader.bytes()?.to_vec();
         let is_valid = reader.is_empty() && locks.is_sorted();
         is_valid.then_some(Self { attempt, is_slow, locks, payload, effects })
     }

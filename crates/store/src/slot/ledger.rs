@@ -47,7 +47,8 @@ impl Default for LedgerIndex {
 
 impl LedgerIndex {
     fn set(&self, slot: Slot, has_ledger: bool) {
-        let (word, bit) = (&self.0[slot.index() / 64], 1 << (slot.index() % 64));
+        let word = &self.0[slot.index() / 64];
+        let bit = 1 << (slot.index() % 64);
         if has_ledger {
             word.fetch_or(bit, Relaxed);
         } else {

@@ -118,8 +118,8 @@ impl<'s, 'a> Attempt<'s, 'a> {
 
     /// Waits for the transactions across slots that are under way. The keys that one has yet to change have sent no invalidation.
     pub(super) async fn await_transactions(&mut self) -> ExportResult {
-        let (source, requests) =
-            (&mut self.keys.source, all_slots::transaction(&all_slots::keys(), b"WAIT"));
+        let source = &mut self.keys.source;
+        let requests = all_slots::transaction(&all_slots::keys(), b"WAIT");
         for (db, _) in &self.followed {
             source.select(*db).await?;
             source.call(&["MULTI"]).await?;

@@ -17,7 +17,9 @@ impl<'a> Context<'a> {
     /// # Errors
     /// Only [`Error::NeedsOffload`], before anything has changed.
     pub fn apply_intents(&mut self, id: TransactionId) -> Result<Vec<Vec<u8>>, Error> {
-        let (mut bytes, mut is_slow, mut spilled) = (0, false, Vec::new());
+        let mut bytes = 0;
+        let mut is_slow = false;
+        let mut spilled = Vec::new();
         for entries in &self.locked {
             if let Some(intent) = entries.ledger_record(id) {
                 bytes += intent.effects.len();

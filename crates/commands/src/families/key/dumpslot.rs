@@ -54,8 +54,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     let cursor = str::from_utf8(args.at(2)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(Error::NotAnInteger)?;
-    let (key, now, kind) = (args.at(1), cx.now(), cx.db().kind());
-    let (mut chunk, mut urgent) = (Vec::new(), Vec::new());
+    let key = args.at(1);
+    let now = cx.now();
+    let kind = cx.db().kind();
+    let mut chunk = Vec::new();
+    let mut urgent = Vec::new();
     let next = if cursor == 0 {
         let bytes_max = DUMP_LIMIT_BYTES_MIN
             .max(cx.maxmemory() / MAXMEMORY_SHARE)

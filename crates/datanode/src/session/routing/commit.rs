@@ -293,7 +293,9 @@ impl Transaction<'_, '_> {
         }
         let began_ms = clock::boot_millis();
         let mut phase = CommitPhase::Preparing;
-        let (mut obstacle, mut has_reply, mut delayed) = (None, true, Vec::new());
+        let mut obstacle = None;
+        let mut has_reply = true;
+        let mut delayed = Vec::new();
         loop {
             let outcome = match phase {
                 CommitPhase::Preparing | CommitPhase::Deciding => {
@@ -473,7 +475,8 @@ impl Transaction<'_, '_> {
         slots.extend(attempt.decided.iter().map(|key| self.slots[*key]));
         slots.sort_unstable();
         slots.dedup();
-        let (node, worker) = (Arc::clone(&self.shared.node), Rc::clone(&self.shared.worker));
+        let node = Arc::clone(&self.shared.node);
+        let worker = Rc::clone(&self.shared.worker);
         let header = attempt.header;
         tokio::task::spawn_local(async move {
             let sender = StepSender { node: &node, worker: &worker, tracker_id: 0 };
@@ -544,7 +547,8 @@ impl Transaction<'_, '_> {
     fn may_have_lost(&self, attempt: &Attempt, slots: &[Slot]) -> bool {
         let node = &self.shared.node;
         slots.iter().any(|&slot| {
-            let (view, epoch) = (node.topology.view(), attempt.view.epoch(slot));
+            let view = node.topology.view();
+            let epoch = attempt.view.epoch(slot);
             view.began(slot) > epoch
                 || view.has_failed_since(slot, epoch)
                     && node.durability.replication.may_lose_writes_in_failover()

@@ -38,8 +38,9 @@ const COMMANDS_MAX: usize = 256;
 /// A batch ends before a command that would take its requests beyond this many bytes.
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// Commands that would need more round trips than this run as a transaction.
-const ROUND_TRIPS_MAX: usize = 2;
+/// Commands that would need more round trips than this run as a transaction. That takes up to three itself, but it costs several times
+/// the CPU time for each command, and its locks make other clients wait.
+const ROUND_TRIPS_MAX: usize = 6;
 
 /// The replies before a batch wait at most this long for it, so that they can be written together with its replies.
 const CORK_TIMEOUT: Duration = Duration::from_millis(50);
@@ -117,9 +118,12 @@ fn plan(shared: &ConnectionState, backlog: &Backlog) -> Plan {
     let Some(first) = waiting.front().filter(|_| backlog.unbatched == 0) else {
         return Plan::Single;
     };
-    let (mut count, mut bytes, mut round_trips) = (0, 0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut round_trips = 0;
     // The reads before the first write, and how often their slot changes to one of another node.
-    let (mut reads, mut remote_reads) = (0, 0);
+    let mut reads = 0;
+    let mut remote_reads = 0;
     let mut is_reading_remotely = false;
     let mut previous = None;
     // A write on this node then has to pass the reply gate before the next one may run.
@@ -199,7 +203,8 @@ async fn run_transaction(shared: &ConnectionState, commands: &[PendingCommand]) 
     }
     let head = RequestHead { spec: &commit::EXEC, ..commands[0].head };
     let split = SplitRequest { head, args: args.as_args() };
-    let (report, retry) = (&RefCell::default(), &mut Retry::new(&shared.node));
+    let report = &RefCell::default();
+    let retry = &mut Retry::new(&shared.node);
     match commit::run(shared, &split, report, retry, CommitCaller::Batch).await {
         Ok(replies) => {
             for (command, reply) in commands.iter().zip(replies.elements()) {

@@ -4,9 +4,10 @@
 //! A write goes to [`commit`] instead. A read of a client sees one moment: each owner checks by its [write stamps](annulet_store::WriteStamps)
 //! that the keys have not changed since before the read began. If they keep changing, the read takes key locks like a write.
 
+mod parts;
 mod request;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -17,6 +18,7 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use self::parts::{Interest, PartFailure, PartsState, SplitParts};
 pub(crate) use self::request::SplitRequest;
 use super::backpressure::{SendPermit, wait_for_window};
 use super::commit::{self, CommitCaller};
@@ -24,17 +26,14 @@ use super::large_reply;
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
 use crate::durability::dedup::SendTime;
-use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
-use crate::exec::call::{needs_commit, outcome_unknown};
+use crate::exec::call::{NotRun, OwnedCall, RequestHead, needs_commit, outcome_unknown, slots_of};
 use crate::exec::run;
 use crate::exec::step::{Step, StepRefusal};
 use crate::exec::wait_reason::WaitReason;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
-use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
-use crate::peer::{
-    LargeAnswer, LinkResponse, PeerLink, PendingResponse, ResponseHandler, exchange,
-};
+use crate::peer::wire::forward::ForwardRequest;
+use crate::peer::{PeerLink, PendingResponse, ResponseHandler, exchange};
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::frame::Route;
 use crate::session::connection::order::PendingCommand;
@@ -46,7 +45,6 @@ use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, 
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::encode;
-use crate::util::notify::Signal;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
@@ -191,6 +189,42 @@ async fn run_request(
     Box::pin(commit::read(shared, split, report, retry, caller)).await
 }
 
+/// The memory of the large replies that wait for the other parts of their command.
+#[derive(Default)]
+struct LargeReplies {
+    charges: Vec<ReplyCharge>,
+    /// Whether other commands may wait for the charges.
+    delays_commands: bool,
+    /// Whether other fetches may wait for them.
+    has_room: bool,
+}
+
+impl LargeReplies {
+    fn is_urgent(&self) -> bool {
+        self.has_room || self.delays_commands
+    }
+
+    /// Counts the reply to this node's part.
+    fn add_local(&mut self, shared: &ConnectionState, priority: ReplyPriority, bytes: usize) {
+        self.delays_commands |= matches!(priority, ReplyPriority::Next(_));
+        self.charges.push(shared.node.clients.charge(ReplyPlace::Parked, priority, bytes));
+    }
+
+    /// Makes room for a reply that another node has parked.
+    async fn add_remote(&mut self, shared: &ConnectionState, index: ReplyIndex, bytes: usize) {
+        // A command that has room does not wait for more, because it could wait for itself.
+        self.charges.extend(match self.has_room {
+            true => Some(shared.node.clients.charge(
+                ReplyPlace::Arriving,
+                shared.priority(index),
+                bytes,
+            )),
+            false => large_reply::take_room(shared, index, bytes).await,
+        });
+        self.has_room = true;
+    }
+}
+
 /// Sends each owner its part of a command, and tries again until all parts have run.
 ///
 /// # Errors
@@ -210,15 +244,11 @@ async fn run_at_owners(
     let parts = Rc::new(SplitParts::new(MergedReply::new(&spec.run, keys)));
     let _interest = Interest(&parts);
     let mut todo: Vec<usize> = (0..keys).collect();
-    // The memory of the large replies that wait for other parts.
-    let mut charges = Vec::<ReplyCharge>::new();
-    // Whether other commands may wait for those charges, and whether other fetches may.
-    let mut delays_commands = false;
-    let mut has_room = false;
+    let mut large = LargeReplies::default();
     loop {
         // A command that has room for which others may wait is completed at once.
         let (window_bytes, priority) =
-            window_of_parts(shared, target, todo.len(), has_room || delays_commands);
+            window_of_parts(shared, target, todo.len(), large.is_urgent());
         let owners = sort_by_owner(shared, &mut todo, |key| split.slot(key));
         let sent = shared.send_time();
         let ids = deduplicated.map(|index| shared.encode_ids(sent, std::iter::once(index)));
@@ -252,12 +282,7 @@ async fn run_at_owners(
                 Ok(done) => {
                     parts.add_reply(part, &done.reply, done.report);
                     if done.reply.len() > window_bytes as usize {
-                        delays_commands |= matches!(priority, ReplyPriority::Next(_));
-                        charges.push(shared.node.clients.charge(
-                            ReplyPlace::Parked,
-                            priority,
-                            done.reply.len(),
-                        ));
+                        large.add_local(shared, priority, done.reply.len());
                     }
                 }
                 Err(reason) => parts.add_failure(part, PartFailure::NotRun(reason.into())),
@@ -267,16 +292,7 @@ async fn run_at_owners(
             let Some(index) = target.index() else { continue };
             // An earlier command may need this permit.
             drop(permit.take());
-            // A command that has room does not wait for more, because it could wait for itself.
-            charges.extend(match has_room {
-                true => Some(shared.node.clients.charge(
-                    ReplyPlace::Arriving,
-                    shared.priority(index),
-                    answer.bytes,
-                )),
-                false => large_reply::take_room(shared, index, answer.bytes).await,
-            });
-            has_room = true;
+            large.add_remote(shared, index, answer.bytes).await;
         }
         let failure = take_failures(
             shared,
@@ -303,7 +319,7 @@ async fn run_at_owners(
             (state.merged, state.report) =
                 (MergedReply::new(&spec.run, keys), CallReport::default());
             todo = (0..keys).collect();
-            charges.truncate(usize::from(has_room || delays_commands));
+            large.charges.truncate(usize::from(large.is_urgent()));
         }
         // The command may wait for room until an earlier one, which needs this permit, has its reply.
         drop(permit.take());
@@ -338,7 +354,8 @@ fn take_failures(
     todo: &mut Vec<usize>,
 ) -> Result<Option<(Slot, WaitReason)>, Error> {
     let spec = split.head.spec;
-    let (mut obstacle, mut changed) = (None, None);
+    let mut obstacle = None;
+    let mut changed = None;
     for (part, failure) in std::mem::take(&mut state.failures) {
         let keys = &state.keys[state.owners[part].1.clone()];
         todo.extend(keys);
@@ -365,53 +382,6 @@ fn take_failures(
         obstacle = Some((split.slot(keys[0]), wait_reason));
     }
     changed.filter(|_| obstacle.is_none()).map_or(Ok(obstacle), Err)
-}
-
-/// The parts of one multi-key command, with the replies that have arrived. The links to the owners hand their responses to it, and it
-/// merges each reply straight from the link's buffer.
-struct SplitParts {
-    state: RefCell<PartsState>,
-    /// Raised when each part of the current attempt has an outcome, and when the reply to a part is parked.
-    finished: Signal,
-    /// True once `run_at_owners` has returned, or was cancelled because the client has gone.
-    has_left: Cell<bool>,
-    /// Whether the parts of the current attempt are sent again as soon as their link falls silent.
-    is_repeatable: Cell<bool>,
-    /// When an owner has last said that it still works on a part, in milliseconds since boot.
-    progress_ms: Cell<u64>,
-}
-
-struct PartsState {
-    merged: MergedReply,
-    /// The statistics of the parts that have run in the current attempt.
-    report: CallReport,
-    /// The indices of the keys of the current attempt, sorted by owner. The index 0 stands for the command's first key.
-    keys: Vec<usize>,
-    /// The parts of the current attempt: each owner with its range of `keys`. A part is identified by its position here.
-    owners: Vec<(SlotOwner, Range<usize>)>,
-    /// The number of parts that have no outcome yet.
-    unfinished: usize,
-    failures: Vec<(usize, PartFailure)>,
-    parked: Vec<LargeAnswer>,
-}
-
-/// Why one part of a multi-key command has no reply that can be merged.
-enum PartFailure {
-    /// The part has not run, and can be tried again.
-    NotRun(WaitReason),
-    /// The owner has answered with an error.
-    Refused(Error),
-    /// The response was lost, so the part may have run. See [`LinkResponse::Unknown`].
-    Unknown { reason: String, may_fail_over: bool },
-}
-
-/// When this value is dropped, the links learn that the responses to the parts are no longer needed.
-struct Interest<'a>(&'a SplitParts);
-
-impl Drop for Interest<'_> {
-    fn drop(&mut self) {
-        self.0.has_left.set(true);
-    }
 }
 
 /// What the frames of one attempt have besides their commands.
@@ -488,107 +458,6 @@ fn send_parts(
     state.unfinished = forwarded + usize::from(local.is_some());
     (state.keys, state.owners) = (todo, owners);
     local
-}
-
-impl SplitParts {
-    fn new(merged: MergedReply) -> Self {
-        let state = PartsState {
-            merged,
-            report: CallReport::default(),
-            keys: Vec::new(),
-            owners: Vec::new(),
-            unfinished: 0,
-            failures: Vec::new(),
-            parked: Vec::new(),
-        };
-        Self {
-            state: RefCell::new(state),
-            finished: Signal::default(),
-            has_left: Cell::new(false),
-            is_repeatable: Cell::new(true),
-            progress_ms: Cell::new(0),
-        }
-    }
-
-    /// Waits until the reply to a part is parked, and returns it. Returns `None` when each part has an outcome.
-    async fn next_parked(&self) -> Option<LargeAnswer> {
-        loop {
-            let parked = self.state.borrow_mut().parked.pop();
-            if parked.is_some() || self.state.borrow().unfinished == 0 {
-                return parked;
-            }
-            self.finished.raised().await;
-        }
-    }
-
-    /// Merges the reply of a part that has run.
-    fn add_reply(&self, part: usize, reply: &[u8], report: CallReport) {
-        let mut state = self.state.borrow_mut();
-        let PartsState { merged, keys, owners, failures, .. } = &mut *state;
-        if let Err(error) = merged.add(&keys[owners[part].1.clone()], reply) {
-            failures.push((part, PartFailure::Refused(error)));
-        }
-        state.report.merge(report);
-        self.finish_part(&mut state);
-    }
-
-    fn add_failure(&self, part: usize, failure: PartFailure) {
-        let mut state = self.state.borrow_mut();
-        state.failures.push((part, failure));
-        self.finish_part(&mut state);
-    }
-
-    fn finish_part(&self, state: &mut PartsState) {
-        state.unfinished -= 1;
-        if state.unfinished == 0 {
-            self.finished.raise();
-        }
-    }
-}
-
-impl ResponseHandler for SplitParts {
-    fn has_left(&self) -> bool {
-        self.has_left.get()
-    }
-
-    fn is_repeatable(&self, _: usize) -> bool {
-        self.is_repeatable.get()
-    }
-
-    fn parked(self: Rc<Self>, _: usize, answer: LargeAnswer) {
-        self.state.borrow_mut().parked.push(answer);
-        self.finished.raise();
-    }
-
-    fn note_progress(&self, _: usize, now_ms: u64) {
-        self.progress_ms.set(now_ms);
-    }
-
-    fn answered(&self, part: usize, answer: LinkResponse<'_>) -> bool {
-        let unknown = |reason: &str, may_fail_over| PartFailure::Unknown {
-            reason: reason.to_owned(),
-            may_fail_over,
-        };
-        let failure = match answer {
-            LinkResponse::Results { response, .. } => match response.results().next() {
-                Some(ForwardResult::Reply { reply, report }) => {
-                    self.add_reply(part, reply, CallReport::decode(report).unwrap_or_default());
-                    return true;
-                }
-                Some(ForwardResult::Deferred) => return false,
-                result => PartFailure::NotRun(
-                    result.map_or(WaitReason::Unavailable, |it| it.wait_reason()),
-                ),
-            },
-            LinkResponse::Unsent(reason) => {
-                PartFailure::NotRun(WaitReason::Unreachable(reason.to_owned()))
-            }
-            LinkResponse::Unknown { reason, may_fail_over } => unknown(reason, may_fail_over),
-            LinkResponse::Answer(_) => unknown("unexpected response", true),
-        };
-        self.add_failure(part, failure);
-        true
-    }
 }
 
 /// Runs a command on this node, on a background thread if it is slow.

@@ -168,7 +168,8 @@ fn a_write_that_does_not_fit_into_one_node_changes_no_node() {
     let [entry, full] =
         cluster::with().setting("maxmemory", "8000000").setting("compression", "false").start();
     let [a, b] = &[entry, full].map(Node::key);
-    let (mut filler, value) = (full.connect(), "x".repeat(100_000));
+    let mut filler = full.connect();
+    let value = "x".repeat(100_000);
     let is_refused = |number| {
         filler.call(["SET", &format!("{{{b}}}{number}"), &value]).error_code() == Some("OOM")
     };

@@ -175,7 +175,8 @@ fn the_dumps_of_a_keyspace_keep_one_old_value_beyond_their_limit() {
 #[test]
 fn a_backup_that_falls_behind_holds_the_writers_and_learns_which_slot_to_read() {
     let keyspace = Keyspace::new(1, |_| ());
-    let (db, kind) = (Db::default(), DbKind::Sharded);
+    let db = Db::default();
+    let kind = DbKind::Sharded;
     let [quiet, busy] = [b"{a}", b"{b}"].map(|tag| Slot::of_key(tag));
     let fill = |slot, tag: &str| {
         let mut guard = keyspace.lock(slot);

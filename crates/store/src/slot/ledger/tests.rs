@@ -1,3 +1,5 @@
+//! Tests the intents and decisions of a slot, and their recorded encoding.
+
 use annulet_ring::Slot;
 
 use crate::value::{ByteStrings, List, ListEdit};

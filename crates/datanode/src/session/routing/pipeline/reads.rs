@@ -77,7 +77,8 @@ pub(super) async fn run(shared: &ConnectionState, commands: &[PendingCommand]) -
         return 0;
     }
     let replies = batch.replies.borrow();
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for (command, (range, report)) in
         commands.iter().zip(replies.reads.iter().map_while(Option::as_ref))
     {
