@@ -219,6 +219,7 @@ impl BackupFile {
                     },
                 ));
             }
+            progress.reporter.print(&format!("Beginning again: {}", error.message));
             self.written = checkpoint;
             let position = self.output.seek(SeekFrom::Start(checkpoint.bytes));
             position.map_err(|error| cannot_write(&self.path, &error))?;

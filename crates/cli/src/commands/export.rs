@@ -148,10 +148,14 @@ impl Export<'_> {
         }
     }
 
-    /// Follows the cluster for [`IDLE_MS`], and returns the number of its writes. Without any, the target has no half of a transaction.
+    /// Follows the cluster for at least [`IDLE_MS`], and returns the number of its writes. Without any, the target has no half of a transaction.
     async fn late_writes(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult<u64> {
         let writes = attempt.keys.writes;
-        attempt.await_transactions().await?;
+        self.catch_up(attempt, clock::boot_millis() + IDLE_MS / 4).await?;
+        // Among writes, this would have to lock all slots, and would prove nothing.
+        if attempt.keys.writes == writes {
+            attempt.await_transactions().await?;
+        }
         self.catch_up(attempt, clock::boot_millis() + IDLE_MS).await?;
         Ok(attempt.keys.writes - writes)
     }

@@ -7,7 +7,8 @@ use rustix::process::Signal;
 use crate::support::cluster::{
     LONG_FORWARD_TIMEOUT, ONE_REPLICA, TWO_REPLICAS, address, info, key_of_each,
 };
-use crate::support::{Client, Cluster, Value, resp, wait};
+use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
+use crate::support::{Client, Cluster, Value, process, resp, wait};
 
 const WITHIN: Duration = Duration::from_secs(30);
 /// For how long the tests let a request wait.
@@ -184,4 +185,33 @@ fn requests_that_arrive_during_a_pause_count_from_their_own_arrival() {
     admin.call(&["CLIENT", "UNPAUSE"]);
     (0..202).for_each(|_| drop(client.read().expect("a reply")));
     assert!(p99(port, "decr") >= DELAY.as_micros());
+}
+
+#[test]
+fn a_request_that_waits_for_a_transaction_names_the_key_lock() {
+    let mut cluster = Cluster::start_with(1, &[LONG_FORWARD_TIMEOUT]);
+    let entry = cluster.ports()[0];
+    let owner = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    let keys = key_of_each(&cluster);
+    let pid = cluster.node(entry).pid();
+    // The coordinator stops when it sends APPLY, which is the first step that has no keys.
+    owner.peer.set_trap(("*step", Direction::In, 0), FrameAction::Cut, move |_| {
+        process::signal(pid, Signal::STOP)
+    });
+    let mut writer = Client::connect(entry);
+    writer
+        .send(&resp::request(&["MSET", &keys[&entry], "1", &keys[&owner.port], "1"]))
+        .expect("it is sent");
+    owner.peer.wait_until_fired();
+    let mut reader = Client::connect(owner.port);
+    let request = ["GET", &keys[&owner.port]];
+    let began = send_and_delay(&mut reader, owner.port, &request);
+    cluster.node(entry).signal(Signal::CONT);
+    assert_eq!(reader.read().expect("a reply"), Value::bulk("1"));
+    let (micros, words) = logged(owner.port, "GET").expect("an entry in the slow log");
+    assert!(
+        words.contains("(waited for key lock on ") && micros <= began.elapsed().as_micros(),
+        "{words}"
+    );
 }

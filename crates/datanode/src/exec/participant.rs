@@ -133,6 +133,7 @@ fn finish(
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let node = invocation.node;
+    let mut has_lost_place = false;
     match action {
         FinishAction::Ask => {
             match context.slots().first().and_then(|it| it.ledger_record(attempt.id)) {
@@ -156,11 +157,12 @@ fn finish(
         FinishAction::Release => {
             for entries in context.slots() {
                 entries.close_ledger_record(attempt.id);
-                entries.leave_queue(attempt.arrival, false, &[]);
+                // The place may be that of the AWAIT which follows this attempt. That step has to take a new one, or nothing would wake it.
+                has_lost_place |= entries.leave_queue(attempt.arrival, false, &[]);
             }
         }
     }
-    if context.slots().iter().any(|it| it.has_queue()) {
+    if has_lost_place || context.slots().iter().any(|it| it.has_queue()) {
         node.slots.wake_waiting();
     }
     reply.ok();

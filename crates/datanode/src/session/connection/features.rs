@@ -163,6 +163,9 @@ pub(crate) struct OutputState {
     pub(crate) cork: Cell<Cork>,
 }
 
+/// Ready replies wait for at most this many commands that run one after the other.
+pub(crate) const CORKED_BACKLOG_MAX: usize = 16;
+
 /// A connection is *corked* only while its ready replies have fewer bytes than this.
 pub(crate) const CORKED_BYTES_MAX: usize = 16 * 1024;
 

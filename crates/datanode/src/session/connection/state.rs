@@ -464,9 +464,11 @@ impl ConnectionState {
     }
 
     /// Returns whether a new command on `slots` has to wait for an unfinished command of this connection.
+    #[inline(always)]
     pub(crate) fn has_queued(&self, slots: &[Slot]) -> bool {
         self.order.borrow().as_ref().is_some_and(|order| {
-            order.needs_backlog(slots, self.is_ordered()) || order.is_busy(slots)
+            !order.is_empty()
+                && (order.needs_backlog(slots, self.is_ordered()) || order.is_busy(slots))
         })
     }
 

@@ -37,10 +37,8 @@ use crate::state::clients::reply_room::ReplyCharge;
 use crate::state::stats::{self, CallReport};
 use crate::util::encode;
 
-/// For how many milliseconds PREPARE and DECIDE may wait for their slots and keys.
-const WAIT_MS: u64 = 50;
-
 /// An attempt that lacks a vote after this many milliseconds releases its locks. Large requests and slow nodes get more time.
+/// PREPARE and DECIDE may wait for their slots and keys for half of that time.
 const VOTE_MS: u64 = 100;
 
 /// A request gets one more millisecond for its votes for each this many bytes.
@@ -162,8 +160,7 @@ pub(super) async fn run(
                 if let CommitCaller::Client(index) = caller {
                     _room = large_reply::take_room(shared, index, bytes).await;
                 }
-                // If the client has gone, what the transaction pops would be lost.
-                if caller == CommitCaller::Batch || shared.is_abandoned() {
+                if caller == CommitCaller::Batch {
                     return Err(
                         WaitReason::UnreadReplies.error(&node.network, attempt.header.anchor)
                     );
@@ -172,6 +169,10 @@ pub(super) async fn run(
                 transaction.retry.renew();
             }
             Some(Obstacle::Adjusted) => transaction.retry.renew(),
+        }
+        if shared.is_abandoned() && caller != CommitCaller::Barrier {
+            // It is dropped like the unread input of its connection. What it popped would be lost.
+            return Err(WaitReason::UnreadReplies.error(&node.network, attempt.header.anchor));
         }
         stats::add(&state.restarts, 1);
     }
@@ -368,7 +369,8 @@ impl Transaction<'_, '_> {
             return Ok(());
         }
         let step = Step::Prepare { attempt: attempt.header, reply_bytes_max: self.reply_bytes_max };
-        let send = |keys: &Vec<usize>| self.send(&attempt.view, keys, step.clone(), WAIT_MS);
+        let send =
+            |keys: &Vec<usize>| self.send(&attempt.view, keys, step.clone(), self.vote_ms / 2);
         let sent: Vec<_> = attempt.prepared.iter().map(send).collect();
         let sender = self.sender;
         let mut votes = pin!(async {
@@ -409,7 +411,7 @@ impl Transaction<'_, '_> {
             reply_bytes_max: self.reply_bytes_max,
             participants: participants.clone(),
         };
-        let response = self.sender.outcome(self.send(view, decided, step, WAIT_MS)).await;
+        let response = self.sender.outcome(self.send(view, decided, step, self.vote_ms / 2)).await;
         // From here on the transaction may have committed, and that deserves the whole timeout.
         if !matches!(response, PeerResponse::NotRun(_) | PeerResponse::Reply(_)) {
             self.retry.renew();

@@ -13,7 +13,7 @@ use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
 use crate::peer::wire::forward::{ForwardResponse, ForwardResult};
 use crate::peer::{LargeAnswer, LinkResponse, PeerLink, ResponseHandler};
-use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
+use crate::session::connection::features::{CORKED_BACKLOG_MAX, CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
 use crate::state::stats::{CallReport, CauseKind};
@@ -176,15 +176,21 @@ impl ConnectionState {
     /// Wakes the connection's loop after a response, unless it is [corked](Cork) and still waits for other responses. `is_final` says
     /// whether the response has settled all commands of this connection that waited for it.
     pub(super) fn wake_unless_corked(&self, is_final: bool) {
-        let stays_corked = self.output.cork.get() == Cork::On
+        let may_stay_corked = self.output.cork.get() == Cork::On
             && is_final
-            && self.order().only_awaits_responses()
             && self.replies.borrow().ready_bytes() < CORKED_BYTES_MAX;
-        if !stays_corked {
-            self.output.cork.set(Cork::Off);
-            self.wake.raise();
-            self.count();
+        if may_stay_corked && self.order().only_awaits_responses() {
+            return;
         }
+        // The loop starts the rest of a short backlog, and decides again then.
+        if !(may_stay_corked
+            && self.order().is_backlog_due()
+            && self.order().len() <= CORKED_BACKLOG_MAX)
+        {
+            self.output.cork.set(Cork::Off);
+        }
+        self.wake.raise();
+        self.count();
     }
 
     /// Queues the commands of a batch for a retry, after the batch could not be sent to the node that owns their slots. None of the

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Mode, Run};
+use annulet_commands::{Flags, Mode, Run};
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -177,7 +177,8 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let had_pop = routing.has_queued_pop.get() && !order.is_empty();
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
     let length = request.length();
-    let is_ordered = shared.is_ordered();
+    // The chunks of a backup show one moment, in whatever order they are read.
+    let is_ordered = shared.is_ordered() && !head.spec.flags.contains(Flags::READS_UNNAMED_KEYS);
     // The first command of a pipeline waits for the others too, so that they can form a batch.
     let needs_backlog = order.needs_backlog(slots, is_ordered)
         || head.spec.is_write() && shared.held_write().is_some()

@@ -23,7 +23,7 @@ fn exec_until(client: &mut Connection, sender: Node, receiver: Node, word: &str)
 }
 
 #[test]
-fn a_command_waits_for_the_rest_of_a_transaction_and_the_slow_log_says_so() {
+fn a_command_waits_for_the_rest_of_a_transaction() {
     let [entry, owner] = cluster::start();
     let [a, b] = &[entry, owner].map(Node::key);
     let mut client = queue_increments(entry, &[a, b]);
@@ -36,8 +36,8 @@ fn a_command_waits_for_the_rest_of_a_transaction_and_the_slow_log_says_so() {
     apply.release();
     reader.read().is("1");
     client.read().is([1, 1]);
-    let entry_of_get = owner.call("SLOWLOG GET 1").item(0);
-    assert!(format!("{:?}", entry_of_get.value).contains("key lock on"), "{entry_of_get}");
+    let stalls = owner.call("INFO stallstats").text();
+    assert!(stalls.contains("key_lock:count=") && !stalls.contains("key_lock:count=0"), "{stalls}");
     assert_eq!(entry.info("annulet_transaction_commits"), 1);
     owner.wait_for_info("annulet_open_intents", 0);
 }
@@ -288,4 +288,18 @@ fn sort_waits_for_a_locked_key_that_its_pattern_names() {
     run_for(Duration::from_millis(50));
     apply.release();
     reader.read().is(["1"]);
+}
+
+#[test]
+fn transactions_that_meet_on_the_same_keys_wait_only_for_each_other() {
+    let nodes: [Node; 2] = cluster::start();
+    let [a, b] = &nodes.map(Node::key);
+    let mut clients = nodes.map(Node::connect);
+    for _ in 0..300 {
+        let began = now();
+        clients.iter_mut().for_each(|client| client.send(["MSET", a, "1", b, "1"]));
+        clients.iter_mut().for_each(|client| client.read().ok());
+        assert!(now() - began < Duration::from_millis(90), "{:?}", now() - began);
+    }
+    assert!(cluster::total("annulet_transaction_restarts") > 0);
 }

@@ -56,8 +56,16 @@ fn a_read_does_not_see_the_write_behind_it_when_both_are_in_doubt() {
 
 #[test]
 fn a_short_pipeline_over_several_nodes_is_answered_with_one_write() {
-    let [near, b, c, d] = cluster::with().replicas(1).start();
-    let requests = [b, near, c, near, d].map(|owner| format!("INCR {}", owner.key()));
+    assert_one_write(cluster::start());
+}
+
+#[test]
+fn an_unordered_pipeline_is_answered_with_one_write_although_its_replies_wait_for_replicas() {
+    assert_one_write(cluster::with().replicas(1).setting("ordered_pipelines", "false").start());
+}
+
+fn assert_one_write([near, b, c, d]: [Node; 4]) {
+    let requests = [near, b, c, near, d].map(|owner| format!("INCR {}", owner.key()));
     let mut client = near.connect();
     let mut observer = near.connect();
     let mut writes = || {
