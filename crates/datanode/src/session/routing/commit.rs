@@ -160,7 +160,8 @@ pub(super) async fn run(
                 if let CommitCaller::Client(index) = caller {
                     _room = large_reply::take_room(shared, index, bytes).await;
                 }
-                if caller == CommitCaller::Batch {
+                // If the client has gone, what the transaction pops would be lost.
+                if caller == CommitCaller::Batch || shared.is_abandoned() {
                     return Err(
                         WaitReason::UnreadReplies.error(&node.network, attempt.header.anchor)
                     );
@@ -169,10 +170,6 @@ pub(super) async fn run(
                 transaction.retry.renew();
             }
             Some(Obstacle::Adjusted) => transaction.retry.renew(),
-        }
-        if shared.is_abandoned() && caller != CommitCaller::Barrier {
-            // It is dropped like the unread input of its connection. What it popped would be lost.
-            return Err(WaitReason::UnreadReplies.error(&node.network, attempt.header.anchor));
         }
         stats::add(&state.restarts, 1);
     }

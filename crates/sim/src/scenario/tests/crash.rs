@@ -13,15 +13,20 @@ fn assert_slots_are_served_again(fail: fn(Node), policy: &'static str, limit: Du
     let load = Load::start(&[a, c]);
     let failed = now();
     fail(victim);
+    let (first, rest) = lost.split_at(50);
+    let assert_empty = |keys: &[String]| {
+        for node in [a, c] {
+            let replies = node.connect().call_all(keys.iter().map(|key| ["GET", key]));
+            replies.iter().for_each(|reply| reply.is(NIL));
+        }
+    };
+    assert_empty(first);
     for node in [a, c] {
-        let replies = node.connect().call_all(lost.iter().map(|key| ["GET", key]));
-        replies.iter().for_each(|reply| reply.is(NIL));
-    }
-    for node in [a, c] {
-        keys::set_all(node.connect(), &lost[..10]);
+        keys::set_all(node.connect(), first);
     }
     assert!(now() - failed < limit, "served again after {:?}", now() - failed);
-    keys::set_all(a.connect(), &lost);
+    assert_empty(rest);
+    keys::set_all(a.connect(), rest);
 
     if victim.is_running() {
         victim.kill();
