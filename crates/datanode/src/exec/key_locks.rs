@@ -53,10 +53,12 @@ pub(super) fn check(
         return Ok(Vec::new());
     }
     let locks = needed_locks(call, guards);
+    // DECIDE keeps no key for any time, so it starves nobody. If it gave way, the queue of a hot anchor would never end.
+    let ignores_queue = matches!(call.step, Some(Step::Decide { .. }));
     let verdict = |guard: &SlotLock<'_>, locks| {
         let rivals =
             guard.rivals(locks).map(|(arrival, is_holder)| LockRival { arrival, is_holder });
-        requester.verdict(arrival, rivals)
+        requester.verdict(arrival, rivals.filter(|it| it.is_holder || !ignores_queue))
     };
     let mut must_wait = false;
     for (guard, locks) in guards.iter().zip(&locks).filter(|(it, _)| it.has_ledger()) {

@@ -303,3 +303,27 @@ fn transactions_that_meet_on_the_same_keys_wait_only_for_each_other() {
     }
     assert!(cluster::total("annulet_transaction_restarts") > 0);
 }
+
+#[test]
+fn transactions_that_share_a_hot_key_soon_stop_restarting() {
+    const ROUNDS: usize = 100;
+    let nodes: [Node; 3] = cluster::start();
+    let mut clients = Vec::from_iter(nodes.repeat(4).into_iter().map(Node::connect));
+    for (number, client) in clients.iter_mut().enumerate() {
+        let transaction = |round| {
+            [
+                "MULTI".to_owned(),
+                format!("SET {number}:{round} 1"),
+                "INCR hot".to_owned(),
+                "EXEC".to_owned(),
+            ]
+        };
+        client.send_all((0..ROUNDS).flat_map(transaction));
+    }
+    for client in &mut clients {
+        (0..4 * ROUNDS).for_each(|_| client.read().succeeds());
+    }
+    nodes[0].call("GET hot").is("1200");
+    let restarts = cluster::total("annulet_transaction_restarts");
+    assert!(restarts < 120, "{restarts} restarts");
+}
