@@ -35,7 +35,10 @@ async fn a_large_value_travels_in_fragments_and_short_requests_pass_it() {
     let reply = format!("${}\r\n{value}\r\n", value.len());
     // The first calls of a command are timed, so a report of 36 bytes follows in the last fragment.
     let reply = [reply.as_bytes(), &[0; 36]].concat();
-    let fragments = cut(3, &answer(3, &[reply.len() as i32 | 1 << 30], &reply)).concat();
+    let mut frame = answer(3, &[reply.len() as i32 | 1 << 30], &reply);
+    // The tick follows the id. It stays 0 while no request uses several slots.
+    frame.splice(13..13, [0; 8]);
+    let fragments = cut(3, &frame).concat();
     link.receives(&fragments[..fragments.len() - 38]).await;
 }
 

@@ -94,8 +94,8 @@ fn what_exceeds_a_memory_limit_is_reported_as_not_checked() {
     assert_eq!(problems(&format!("RENAME {long}a {long}b")), [Problem::TooLarge]);
     let values = format!(" {long}").repeat(COMMAND_BYTES_MAX / ARG_BYTES_MAX + 1);
     assert_eq!(problems(&format!("EVAL s 0{values}")), [Problem::TooLarge]);
-    let watches = Vec::from_iter((0..=TRANSACTIONS_MAX).map(|it| format!("0 app:{it}> WATCH a")));
-    assert_eq!(problems(&watches.join(", ")), [Problem::TooManyTransactions]);
+    let open = Vec::from_iter((0..=TRANSACTIONS_MAX).map(|it| format!("0 app:{it}> MULTI")));
+    assert_eq!(problems(&open.join(", ")), [Problem::TooManyTransactions]);
     let mut report = report("A, B, C, D, E, F, G");
     assert_eq!(report.database(0).findings[&Problem::Unsupported].examples.len(), EXAMPLES_MAX);
 }
@@ -112,10 +112,9 @@ fn only_databases_whose_traffic_runs_unchanged_are_recommended() {
         "database 0: would run sharded (0 keys, 1 command)\n",
         "database 1: must be unsharded",
         "    SET \"\\x1b\" from w:1\n",
-        "    EXEC \"a\" \"b\" from c:1\n",
         "database 3: unknown, because it had no traffic (7 keys, 0 commands)\ndatabase 5: unknown",
         "--db 17:1",
-        "--sharded-databases 0,2\nRecommended: --sharded-databases 0\n",
+        "Recommended: --sharded-databases 0,2\n",
     ] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
@@ -136,7 +135,7 @@ fn a_switch_is_proposed_only_for_a_database_whose_mode_does_not_suit_its_traffic
         Some(Vec::from_iter(commands.map(|it| it.0.replace("annulet", "").trim().to_owned())))
     };
     let all = "0,1,2,3,4,5";
-    assert_eq!(proposed(all, "all").unwrap(), ["unshard 1", "unshard 2", "unshard 3", "unshard 4"]);
+    assert_eq!(proposed(all, "all").unwrap(), ["unshard 1", "unshard 3", "unshard 4"]);
     assert_eq!(proposed(all, "none").unwrap(), ["shard 0", "shard 2"]);
     assert_eq!(proposed("0:5,17:0", "0").unwrap(), ["shard 5", "unshard 0"]);
     assert_eq!(proposed("0,1", "0"), None);

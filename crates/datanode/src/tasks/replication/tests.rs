@@ -227,7 +227,7 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
     let other = SlotSet::from_iter([Slot::of_key(b"other")]);
     owner.configure(&members, &decision(&slots(), 1, Some(owner), &[replica]));
     owner.configure(&members, &decision(&other, 1, Some(owner), &[successor]));
-    node.pubsub.key_events.set_classes(EventClasses::parse("E$").expect("classes"));
+    node.pubsub.key_events.set_classes(EventClasses::parse("E$m").expect("classes"));
     let execute = |args: &[&str]| {
         let head = head_of(args[0]);
         let args = OwnedArgs::from_iter(args);
@@ -238,8 +238,10 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
                 .expect("it runs"),
         )
     };
+    execute(&["SET", "other", "1"]);
     let tickets = [
-        execute(&["SET", "other", "1"]),
+        // Its event about the missing key waits for the replicas of both slots.
+        execute(&["MGET", KEY, "other"]),
         execute(&["SET", KEY, "2"]),
         execute(&["EVAL", "redis.call('PUBLISH', 'news', 'x')", "1", KEY]),
     ];
