@@ -238,7 +238,7 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
                 .expect("it runs"),
         )
     };
-    execute(&["SET", "other", "1"]);
+    let _ = execute(&["SET", "other", "1"]);
     let tickets = [
         // Its event about the missing key waits for the replicas of both slots.
         execute(&["MGET", KEY, "other"]),
