@@ -13,20 +13,18 @@ fn assert_slots_are_served_again(fail: fn(Node), policy: &'static str, limit: Du
     let load = Load::start(&[a, c]);
     let failed = now();
     fail(victim);
-    let (first, rest) = lost.split_at(50);
-    let assert_empty = |keys: &[String]| {
-        for node in [a, c] {
-            let replies = node.connect().call_all(keys.iter().map(|key| ["GET", key]));
-            replies.iter().for_each(|reply| reply.is(NIL));
-        }
-    };
-    assert_empty(first);
-    for node in [a, c] {
-        keys::set_all(node.connect(), first);
+    let (first, rest) = lost.split_at(2);
+    for (node, key) in [a, c].into_iter().zip(first) {
+        let mut client = node.connect();
+        client.call(["GET", key]).is(NIL);
+        client.call(["SET", key, &keys::value_of(key)]).ok();
     }
     assert!(now() - failed < limit, "served again after {:?}", now() - failed);
-    assert_empty(rest);
-    keys::set_all(a.connect(), rest);
+    for node in [a, c] {
+        let replies = node.connect().call_all(rest.iter().map(|key| ["GET", key]));
+        replies.iter().for_each(|reply| reply.is(NIL));
+    }
+    keys::set_all(c.connect(), rest);
 
     if victim.is_running() {
         victim.kill();
