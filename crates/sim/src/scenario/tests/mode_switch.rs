@@ -469,7 +469,8 @@ fn no_near_cache_answers_with_a_key_that_a_switch_has_flushed() {
 
 #[test]
 fn a_switch_recalls_the_read_leases_of_all_slots_at_once() {
-    let [holder, owner] = cluster::with().setting("near_cache_size", "4mb").start();
+    let options = cluster::with().setting("near_cache_size", "4mb");
+    let [holder, owner] = options.setting("ordered_pipelines", "false").start();
     let mut reader = holder.connect();
     let keys: Vec<_> =
         fill(owner, 400).into_iter().filter(|it| cluster::owner(it) == owner).collect();
@@ -479,7 +480,7 @@ fn a_switch_recalls_the_read_leases_of_all_slots_at_once() {
     });
     let began = now();
     let (_admin, frame) = commit_without(holder);
-    assert!(now() - began < Duration::from_millis(50), "it took {:?}", now() - began);
+    assert!(now() - began < Duration::from_millis(30), "it took {:?}", now() - began);
     frame.release();
 }
 
