@@ -205,7 +205,7 @@ fn transactions_across_slots_are_counted_once_and_are_no_warning() {
         let requests = "MULTI, INCR a, INCR b, EXEC, MULTI, DEL a b, PING, EXEC, MULTI, INCR a, INCR {a}b, EXEC";
         send(&mut Client::connect(port), requests);
         send(&mut Client::connect(unsharded(port)), requests);
-        assert!((1..=2).contains(&info(port, "annulet_transaction_commits")));
+        assert_eq!(info(port, "annulet_transaction_commits"), 2);
     }
     assert!(!text(&cluster.annulet(&["status"])).contains("warning"));
 }
