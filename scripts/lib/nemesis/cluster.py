@@ -56,6 +56,7 @@ class Settings:
     tls: bool = False
     near_cache: bool = False
     etcd: bool = False
+    eagerly: str | None = None
     # The eviction policy of the sharded database on nodes that are kept full, or None for nodes with plenty of memory.
     full: str = None
     # The databases whose modes are switched during the run.
@@ -317,6 +318,10 @@ class Cluster:
                      "--maxmemory-policy", self.settings.full or "noeviction", "--unsharded-maxmemory-policy", "noeviction"]
         if self.settings.near_cache:
             node.argv += ["--near-cache-size", "16mb"]
+        if self.settings.eagerly == "spill":
+            node.argv += ["--spill-dir", node.folder / "spill", "--spill-max", "256mb", "--spill-min-value-size", 1]
+        if self.settings.eagerly:
+            node.argv += [f"--{self.settings.eagerly}-eagerly", "yes"]
         if self.settings.storage != "memory":
             node.argv += ["--data-dir", node.data_dir, "--fsync", self.settings.fsync, "--compaction-min-size", COMPACTION_MIN_BYTES]
         if self.settings.storage == "disk":

@@ -43,6 +43,8 @@ MATRIX = dict(enumerate((
     "--switches --full volatile-lru --storage disk",
     "--replicas 0 --storage memory --full no",
     "--replicas 0 --storage memory --full allkeys-lru",
+    "--eagerly spill --full no --storage memory",
+    "--eagerly compress --full no",
 ), 1))
 
 

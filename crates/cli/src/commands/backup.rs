@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use annulet_client::{ServerError, Value};
 use annulet_commands::{RdbDialect, RdbEncoder, printable, read_libraries};
-use annulet_net::clock;
+use annulet_net::{clock, random};
 use annulet_ring::Slot;
 use annulet_store::{Db, DumpDecoder, DumpedEntry};
 use tempfile::NamedTempFile;
@@ -28,9 +28,9 @@ use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, in
 const PIPELINE_SLOTS: usize = 32;
 /// How often the dumps may fail while the topology stays the same and no other backup runs.
 const ATTEMPTS_MAX: u32 = 8;
-/// The pause before the second attempt. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The longest pause before the second attempt, in milliseconds. It doubles with each further one.
+const FIRST_PAUSE_MS: u64 = 500;
+const PAUSE_MS_MAX: u64 = 5000;
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
     let stop = StopRequest::listen("run the backup again")?;
@@ -194,7 +194,7 @@ impl BackupFile {
             false => format!("unsharded database {db}"),
         };
         let mut attempts = 0;
-        let mut pause = FIRST_PAUSE;
+        let mut pause_ms = FIRST_PAUSE_MS;
         target.select(db);
         let mut version = topology_version(target).await?;
         loop {
@@ -203,8 +203,9 @@ impl BackupFile {
                 Err(AttemptError::Fatal(error)) => return Err(error),
                 Err(AttemptError::Refused(error)) => error,
             };
-            tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            // Two backups that begin together replace each other's dumps. Pauses of different lengths let one of them get ahead.
+            tokio::time::sleep(Duration::from_millis(random::u64() % pause_ms)).await;
+            pause_ms = PAUSE_MS_MAX.min(2 * pause_ms);
             let before = std::mem::replace(&mut version, topology_version(target).await?);
             // A migration and another backup end by themselves.
             attempts +=

@@ -301,6 +301,10 @@ fn lock_all<'n>(
     slots: &[Slot],
 ) -> Result<Vec<SlotLock<'n>>, Refusal> {
     debug_assert!(slots.is_sorted_by(|a, b| a < b), "slots must be locked in ascending order");
+    // APPLY has no keys, so nothing has prefetched its slots.
+    if call.is_finishing() {
+        slots.iter().for_each(|slot| node.slots.keyspace().prefetch_slot(*slot));
+    }
     let mut guards = Vec::with_capacity(slots.len());
     let mut first_stall = None;
     for &slot in slots {

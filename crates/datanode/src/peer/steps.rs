@@ -36,6 +36,9 @@ pub(crate) const DECISION_TRUSTED_MS: u64 = 30_000;
 /// The initial size of the buffer for the request or the reply of one step, in bytes.
 const BUFFER_BYTES: usize = 512;
 
+/// The usual bytes around an argument in a request.
+const ARGUMENT_FRAMING_BYTES: usize = 8;
+
 /// Sends steps over the links of one worker thread.
 #[derive(Clone, Copy)]
 pub(crate) struct StepSender<'a> {
@@ -71,7 +74,8 @@ impl StepSender<'_> {
             let call = OwnedCall { step: Some(Box::new(step)), tracker_id, ..call };
             return SentStep::Local(call, now_ms + wait_ms);
         }
-        let mut request = BytesMut::with_capacity(BUFFER_BYTES);
+        let bytes: usize = args.clone().map(|arg| arg.len() + ARGUMENT_FRAMING_BYTES).sum();
+        let mut request = BytesMut::with_capacity(BUFFER_BYTES + bytes);
         write_request(&mut request, args);
         stats::add(&node.stats.forwarded, 1);
         let link = worker.local::<PeerLinks>().to(node, worker, owner);
@@ -172,7 +176,7 @@ impl StepSender<'_> {
         // Short enough that the sender has time left to ask a new owner.
         let wait_ms = self.node.settings.initial.forward_timeout_ms / 4;
         let mut slots = slots.to_vec();
-        slots.sort_by_key(|slot| *view.owner_index(*slot));
+        slots.sort_by_cached_key(|slot| *view.owner_index(*slot));
         let owners = slots.chunk_by(|a, b| view.owner_index(*a) == view.owner_index(*b));
         let send = |slots: &[Slot]| {
             let step = Step::Finish { action, attempt: *attempt, slots: slots.to_vec() };

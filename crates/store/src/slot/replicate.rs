@@ -12,6 +12,8 @@ use crate::slot::{Entries, SlotGuard};
 const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// Largest buffer that a thread keeps for its next record, in bytes.
 const SPARE_BYTES_MAX: usize = 128 * 1024;
+/// The capacity of a new record in bytes. A transaction opens one in each of its slots, and most of them then need not grow.
+const FIRST_BYTES: usize = 256;
 
 /// The encoded effects of a record that is not sealed yet.
 #[derive(Default)]
@@ -29,7 +31,8 @@ thread_local! {
 impl Entries<'_> {
     /// Returns the effects that are not sealed yet, for appending; `None` if the slot has no change records.
     pub(super) fn open_record(&mut self) -> Option<&mut Vec<u8>> {
-        let open = || SPARE.take().unwrap_or_default();
+        let new = || OpenRecord { effects: Vec::with_capacity(FIRST_BYTES), is_offloaded: false };
+        let open = || SPARE.take().unwrap_or_else(|| Box::new(new()));
         self.metadata
             .has_change_records()
             .then(|| &mut self.output.record.get_or_insert_with(open).effects)

@@ -198,12 +198,14 @@ fn mark_commands_before_writes(commands: &mut [ParsedCommand], db: Db) {
 /// Looks up the command that these arguments name. Returns `None` if it is unknown, or if nodes never forward it.
 #[inline]
 pub(super) fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
-    let internal = || {
-        annulet_commands::find_internal(args.name())
-            .filter(|spec| spec.arity.accepts(args.len()))
-            .or_else(|| resolve_checked(&CommandTable, args).ok())
+    // An internal name would cost the text of an error.
+    let spec = match args.name().starts_with(b"*") {
+        true => {
+            annulet_commands::find_internal(args.name()).filter(|it| it.arity.accepts(args.len()))
+        }
+        false => annulet_commands::resolve(args).ok(),
     };
-    let spec = annulet_commands::resolve(args).ok().or_else(internal)?;
+    let spec = spec.or_else(|| resolve_checked(&CommandTable, args).ok())?;
     let has_slots =
         db.is_unsharded() || spec.keys.first(args).is_some() || std::ptr::eq(spec, &COMMIT_STEP);
     (spec.runs_on_locked_slots(db) && has_slots).then_some(spec)

@@ -259,7 +259,7 @@ impl Transaction<'_, '_> {
     /// Groups keys by their owners. The keys of one owner keep their order.
     fn by_owner(&self, view: &View, mut keys: Vec<usize>) -> Vec<Vec<usize>> {
         let owner = |key: &usize| *view.owner_index(self.slots[*key]);
-        keys.sort_by_key(owner);
+        keys.sort_by_cached_key(owner);
         keys.chunk_by(|a, b| owner(a) == owner(b)).map(<[usize]>::to_vec).collect()
     }
 

@@ -16,7 +16,8 @@ const HOT_MIN: u8 = 2;
 pub(crate) struct Transactions {
     /// The number of this node's latest attempt.
     last_number: AtomicU64,
-    /// For each origin, the highest number of an attempt for which ASK has found no decision here.
+    /// For each origin, the highest number of an attempt for which ASK has found no decision here. An origin is never removed,
+    /// because its DECIDE may arrive at any later time. It takes 16 bytes for each process that has had such an attempt.
     denied: ArcSwap<BTreeMap<u64, u64>>,
     /// For each slot, roughly how many recent attempts of this node have met a lock there. Concurrent updates may be lost.
     heat: Box<[AtomicU8]>,
