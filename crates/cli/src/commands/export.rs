@@ -37,7 +37,7 @@ const IDLE_MS: u64 = 1000;
 /// How many periods of [`IDLE_MS`] are tried. An expiring key looks like a write if another database has a key of its name.
 const IDLE_PERIODS_MAX: u32 = 3;
 
-/// The longest pauses of the writers at the end of `--once`, in milliseconds. Each is tried if the one before was too short.
+/// The longest pauses of the writers at the end, in milliseconds. Each is tried if the one before was too short.
 const PAUSES_MS: [u64; 2] = [5000, 25_000];
 
 /// What the progress line shows.
@@ -105,8 +105,8 @@ impl Export<'_> {
         let mut attempt = Attempt::begin(servers).await?;
         self.status.borrow_mut().total_keys = attempt.source_counts().await?.iter().sum();
         self.catch_up(&mut attempt, 0).await?;
-        if self.args.once {
-            self.finish_once(&mut attempt).await?;
+        let is_idle = if self.args.once {
+            self.is_idle(&mut attempt).await?
         } else {
             let following = "Following. To switch over: stop the application, press Ctrl-C, wait for the last line.";
             self.progress.borrow().print(&(attempt.keys.skipped.list() + following));
@@ -114,7 +114,10 @@ impl Export<'_> {
                 tokio::time::sleep(ROUND_PAUSE).await;
                 self.catch_up(&mut attempt, 0).await?;
             }
-            self.finish(&mut attempt).await?;
+            self.finish(&mut attempt).await?
+        };
+        if !is_idle {
+            self.copy_in_pause(&mut attempt).await?;
         }
         attempt.summary().await
     }
@@ -148,32 +151,32 @@ impl Export<'_> {
         }
     }
 
-    /// Follows the cluster for at least [`IDLE_MS`], and returns the number of its writes. Without any, the target has no half of a transaction.
-    async fn late_writes(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult<u64> {
-        let writes = attempt.keys.writes;
+    /// Follows the cluster for at least [`IDLE_MS`]. Returns whether no key has changed, in which case the target has no half of a transaction.
+    async fn is_idle(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult<bool> {
+        let changes = attempt.keys.changes;
         self.catch_up(attempt, clock::boot_millis() + IDLE_MS / 4).await?;
         // Among writes, this would have to lock all slots, and would prove nothing.
-        if attempt.keys.writes == writes {
+        if attempt.keys.changes == changes {
             attempt.await_transactions().await?;
         }
         self.catch_up(attempt, clock::boot_millis() + IDLE_MS).await?;
-        Ok(attempt.keys.writes - writes)
+        Ok(attempt.keys.changes == changes)
     }
 
-    /// Makes the copy show one moment. If the application writes, it is paused for that.
-    async fn finish_once(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult {
-        if self.late_writes(attempt).await? == 0 {
-            return Ok(());
-        }
+    /// Pauses the writers until the copy shows one moment. Keys may expire meanwhile, which looks the same as a client's DEL.
+    async fn copy_in_pause(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult {
         let paused = async {
             for pause_ms in PAUSES_MS {
-                attempt
-                    .keys
-                    .source
-                    .call(&["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"])
-                    .await?;
+                let ends_ms = clock::boot_millis() + pause_ms;
+                let pause = ["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"];
+                attempt.keys.source.call(&pause).await?;
+                attempt.await_transactions().await?;
+                let complete_ms = clock::boot_millis() + IDLE_MS;
                 self.catch_up(attempt, clock::boot_millis() + 1).await?;
-                if self.late_writes(attempt).await? == 0 {
+                // A further write shows that another client has ended the pause.
+                let writes = attempt.keys.writes;
+                self.catch_up(attempt, complete_ms).await?;
+                if attempt.keys.writes == writes && clock::boot_millis() < ends_ms {
                     return Ok(());
                 }
             }
@@ -187,17 +190,20 @@ impl Export<'_> {
         outcome.and(resumed.map(drop))
     }
 
-    /// Copies the last writes. Fails if the application still writes, or if the numbers of keys differ.
-    async fn finish(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult {
+    /// Copies the last writes. Returns whether the cluster was [idle](Self::is_idle) after them. Fails if the application still writes, or
+    /// if the numbers of keys differ.
+    async fn finish(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult<bool> {
         attempt.forget_functions();
         self.catch_up(attempt, clock::boot_millis() + 1).await?;
         let mut problem = String::new();
         for _ in 0..IDLE_PERIODS_MAX {
             let counts = attempt.source_counts().await?;
-            problem = match self.late_writes(attempt).await? {
+            let writes = attempt.keys.writes;
+            let is_idle = self.is_idle(attempt).await?;
+            problem = match attempt.keys.writes - writes {
                 0 => match attempt.compare_counts(&counts).await? {
                     Some(difference) => difference,
-                    None => return Ok(()),
+                    None => return Ok(is_idle),
                 },
                 late => format!(
                     "the cluster is still in use ({} after Ctrl-C), and its further writes are not exported; to switch over, stop the application first",

@@ -1,5 +1,5 @@
 //! Money that moves between accounts by transactions and by scripts: a reader of all accounts in one transaction finds the right
-//! sum, while nodes join and leave, and while one of them stands still. So does a backup.
+//! sum, while nodes join and leave, and while one of them stands still. So do a backup and an export.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -189,6 +189,37 @@ fn each_backup_of_a_sharded_database_has_all_the_money() {
         assert_eq!(balances.iter().sum::<i64>(), 0);
     }
     transfers.into_iter().for_each(BackgroundTask::stop);
+}
+
+#[test]
+fn an_export_has_whole_transactions_whose_changes_look_like_expiry() {
+    let (source, target) = (Cluster::start(2), Cluster::start(1));
+    let port = source.ports()[0];
+    let names = Vec::from_iter((0..20).map(account));
+    let mut client = Client::connect(port);
+    for name in &names {
+        client.pipeline(&[
+            vec!["HSET", name, "code", "1"],
+            vec!["HEXPIRE", name, "9999", "FIELDS", "1", "code"],
+        ]);
+    }
+    let increments = BackgroundTask::start(move |stop| {
+        let names = Vec::from_iter((0..20).map(account));
+        let mut requests = vec![vec!["MULTI"]];
+        requests.extend(names.iter().map(|name| vec!["HINCRBY", name, "count", "1"]));
+        requests.push(vec!["EXEC"]);
+        while !stop.load(Ordering::Relaxed) {
+            client.pipeline(&requests);
+        }
+    });
+    let url = format!("redis://127.0.0.1:{}", target.ports()[0]);
+    let node = format!("127.0.0.1:{port}");
+    let export = process::annulet().args(["export", &url, "--once", "--node", &node]).output();
+    increments.stop();
+    assert!(export.as_ref().is_ok_and(|it| it.status.success()), "{export:?}");
+    let reads = Vec::from_iter(names.iter().map(|name| vec!["HGET", name, "count"]));
+    let counts = Client::connect(target.ports()[0]).pipeline(&reads);
+    assert!(counts.iter().all(|it| it.text() == counts[0].text()), "{counts:?}");
 }
 
 #[test]

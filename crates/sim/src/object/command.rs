@@ -127,6 +127,8 @@ impl Command {
     /// Returns a pipeline of commands on single keys of a spread object, each in another slot than the one before.
     pub(crate) fn random_pipeline(random: &mut Random) -> Vec<Self> {
         let first = random.below(MEMBERS.into());
+        // A long pipeline with writes runs as one transaction.
+        let length = if random.percent(50) { 5 } else { 12 };
         let write_percent = [0, 50, 100][random.below(3) as usize];
         let command = |position| {
             let member = (position % u64::from(MEMBERS)) as u8;
@@ -136,7 +138,8 @@ impl Command {
                 Self::GetOne { member }
             }
         };
-        (first..first + 5).map(command).collect()
+
+        (first..first + length).map(command).collect()
     }
 
     /// Returns the requests for the object with this key. The reply to the last one is the command's reply.

@@ -30,6 +30,8 @@ pub(super) struct KeyCopier {
     pub(super) skipped: UnsupportedKeys,
     /// How often a value was copied.
     pub(super) copies: u64,
+    /// How often a key was copied or deleted.
+    pub(super) changes: u64,
     /// The changes that cannot stem from expiry or eviction.
     pub(super) writes: u64,
     /// For each database of the cluster, how often a value was copied that can expire.
@@ -64,6 +66,7 @@ impl KeyCopier {
             dialect,
             skipped: UnsupportedKeys::default(),
             copies: 0,
+            changes: 0,
             writes: 0,
             expiring: KeyCounts::default(),
             had_field_deadlines: vec![false; FILTER_CELLS],
@@ -74,6 +77,7 @@ impl KeyCopier {
     ///
     /// The reads of one key need not be atomic: a write between them is reported, and the key is copied again.
     pub(super) async fn copy(&mut self, db: u8, target_db: u8, keys: &[Vec<u8>]) -> ExportResult {
+        self.changes += keys.len() as u64;
         tokio::try_join!(self.source.select(db), self.target.select(target_db))?;
         // The sizes come first, so that many large values are not read at once.
         let requests = Vec::from_iter(keys.iter().map(|key| vec![&b"MEMORY"[..], b"USAGE", key]));

@@ -283,11 +283,8 @@ impl Transaction<'_, '_> {
             let reason = (self.caller == CommitCaller::Batch).then_some(WaitReason::Overloaded);
             return Ok(Some(Obstacle::Blocked(keys.clone(), reason)));
         }
-        // An anchor that hangs would keep the keys of all intents locked, because nobody could tell whether it has decided.
-        if !attempt.prepared.is_empty()
-            && self.sender.is_quiet(&attempt.view, attempt.header.anchor)
-        {
-            self.wait_for(attempt.decided.clone(), None).await?;
+        if !attempt.prepared.is_empty() {
+            self.wait_for_quiet_owners(attempt).await?;
         }
         let began_ms = clock::boot_millis();
         let mut phase = CommitPhase::Preparing;
@@ -358,6 +355,20 @@ impl Transaction<'_, '_> {
                 next => next,
             };
         }
+    }
+
+    /// Makes sure that those owners run which would keep the keys of the others locked for long if they hung.
+    ///
+    /// That holds for the anchor, because nobody could tell whether it has decided, and for all owners if the votes may take long.
+    async fn wait_for_quiet_owners(&mut self, attempt: &Attempt) -> Result<(), Error> {
+        let voters = if self.vote_ms > 2 * VOTE_MS { &attempt.prepared[..] } else { &[] };
+        for keys in voters.iter().chain([&attempt.decided]) {
+            if self.sender.is_quiet(&attempt.view, self.slots[keys[0]]) {
+                let shortest = keys.iter().copied().min_by_key(|key| self.split.key_bytes(*key));
+                self.wait_for(Vec::from_iter(shortest), None).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Sends PREPARE to all participants, and waits for all their answers. If they are late, the attempt releases its locks meanwhile.

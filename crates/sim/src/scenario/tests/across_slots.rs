@@ -149,6 +149,21 @@ fn a_node_that_hangs_keeps_no_key_of_another_node_locked() {
 }
 
 #[test]
+fn a_large_write_to_a_node_that_hangs_keeps_no_key_of_another_node_locked() {
+    let [entry, healthy, hung] = cluster::start();
+    let [a, b, c] = &[entry, healthy, hung].map(Node::key);
+    let mut client = entry.connect();
+    hung.pause();
+    client.send(["MSET", a, "1", b, "1", c, &"x".repeat(2_000_000)]);
+    run_for(Duration::from_millis(500));
+    let sent = now();
+    healthy.call(["GET", b]).is(NIL);
+    assert!(now() < sent + Duration::from_millis(200));
+    hung.resume();
+    client.read().ok();
+}
+
+#[test]
 fn status_names_the_slot_that_keeps_a_transaction_in_doubt() {
     let [entry, owner, _] = cluster::start();
     let [a, b] = &[entry, owner].map(Node::key);
