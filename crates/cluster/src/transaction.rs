@@ -137,10 +137,13 @@ impl LockRequester {
     pub fn verdict(self, arrival: u64, rivals: impl Iterator<Item = LockRival>) -> LockVerdict {
         let is_ahead =
             |it: &LockRival| it.is_holder || self != Self::Command && it.arrival < arrival;
-        match rivals.filter(is_ahead).map(|it| it.arrival).min() {
+        let mut ahead = rivals.filter(is_ahead).peekable();
+        match ahead.peek().map(drop) {
             None => LockVerdict::Proceed,
-            Some(oldest) if self == Self::Holder && oldest <= arrival => LockVerdict::Die,
-            Some(_) => LockVerdict::Wait,
+            Some(()) if self == Self::Holder && ahead.any(|it| it.arrival <= arrival) => {
+                LockVerdict::Die
+            }
+            Some(()) => LockVerdict::Wait,
         }
     }
 }

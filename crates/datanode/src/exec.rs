@@ -33,7 +33,7 @@ pub(crate) mod gather;
 mod invocation;
 mod invoke;
 mod key_counts;
-mod key_locks;
+pub(crate) mod key_locks;
 pub(crate) mod latency;
 mod load;
 mod locked_slots;

@@ -3,18 +3,60 @@
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::transaction::{AnchorView, LockRequester, LockRival, LockVerdict};
 use annulet_commands::{CommandTable, Flags, UNWATCH_KEYS, visit_keys};
-use annulet_store::{CommitAttempt, KeyLock, KeyLocks};
+use annulet_net::clock;
+use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
+use tokio::sync::watch;
 
 use super::call::{Call, NotRun};
 use super::step::{FinishAction, Step, StepRefusal, arrival_at};
 use crate::node::Node;
 use crate::state::slots::SlotLock;
 use crate::state::stall::Stall;
+use crate::util::notify;
 
 /// Why the key locks or the anchor do not admit a call.
 pub(super) enum LockRefusal {
     NotRun(NotRun),
     Step(StepRefusal),
+}
+
+/// AWAIT looks at its keys at least this often, in milliseconds. That renews its places before they are swept, and notices a new owner.
+const RENEWAL_MS: u64 = 80;
+
+/// What a stalled request waits for. It has to be created before the request is tried, so that no change is missed.
+///
+/// Thousands of transactions may wait for one key, so AWAIT is woken only when its turn has come.
+pub(crate) struct Wakeups {
+    changes: watch::Receiver<u64>,
+    turn: Option<watch::Receiver<u64>>,
+}
+
+impl Wakeups {
+    pub(crate) fn new(node: &Node, step: Option<&Step>) -> Self {
+        let turn = match step {
+            Some(Step::Await { arrival }) => {
+                Some(node.slots.transactions.turn(*arrival).subscribe())
+            }
+            _ => None,
+        };
+        Self { changes: node.slots.changes(), turn }
+    }
+
+    /// Forgets the changes so far, because the request is about to be tried.
+    pub(crate) fn reset(&mut self) {
+        self.changes.mark_unchanged();
+        self.turn.iter_mut().for_each(watch::Receiver::mark_unchanged);
+    }
+
+    /// Waits until a request that has met `stall` should be tried again, or until a boot time in milliseconds.
+    pub(crate) async fn wait(&mut self, stall: Option<Stall>, deadline: u64) {
+        match &mut self.turn {
+            Some(turn) if stall == Some(Stall::KeyLock) => {
+                notify::for_change(turn, deadline.min(clock::boot_millis() + RENEWAL_MS)).await
+            }
+            _ => notify::for_change(&mut self.changes, deadline).await,
+        };
+    }
 }
 
 /// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it has to wait. Returns the locks that
@@ -82,12 +124,22 @@ pub(super) fn check(
     if is_command {
         for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
             let mut entries = guard.entries();
-            if entries.leave_queue(arrival, true, locks) && entries.has_queue() {
-                node.slots.wake_waiting();
+            if entries.leave_queue(arrival, true, locks) {
+                wake_queue(node, &entries);
             }
         }
     }
     Ok(locks)
+}
+
+/// Wakes the requests that may go on, after an intent or a place in the queue of a slot has ended.
+pub(super) fn wake_queue(node: &Node, entries: &Entries<'_>) {
+    if entries.has_queue() {
+        node.slots.wake_waiting();
+        entries
+            .next_in_queue()
+            .for_each(|arrival| node.slots.transactions.turn(arrival).send_modify(|_| ()));
+    }
 }
 
 /// Returns what this node knows about an attempt. The answer is final while the anchor is locked, because ASK and a change of the

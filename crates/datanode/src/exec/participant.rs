@@ -10,6 +10,7 @@ use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
 
 use super::call::{Call, is_null};
 use super::invocation::Invocation;
+use super::key_locks::wake_queue;
 use super::step::{Decision, FinishAction, Step, StepRefusal};
 use super::supervisor;
 use crate::node::Node;
@@ -85,8 +86,8 @@ pub(super) fn run(
 /// Gives up the places of an attempt whose step has run.
 fn leave_queues(node: &Node, attempt: &CommitAttempt, context: &mut Context<'_>) {
     for entries in context.slots() {
-        if entries.leave_queue(attempt.arrival, false, &[]) && entries.has_queue() {
-            node.slots.wake_waiting();
+        if entries.leave_queue(attempt.arrival, false, &[]) {
+            wake_queue(node, entries);
         }
     }
 }
@@ -133,7 +134,7 @@ fn finish(
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let node = invocation.node;
-    let mut has_lost_place = false;
+
     match action {
         FinishAction::Ask => {
             match context.slots().first().and_then(|it| it.ledger_record(attempt.id)) {
@@ -157,14 +158,15 @@ fn finish(
         FinishAction::Release => {
             for entries in context.slots() {
                 entries.close_ledger_record(attempt.id);
-                // The place may be that of the AWAIT which follows this attempt. That step has to take a new one, or nothing would wake it.
-                has_lost_place |= entries.leave_queue(attempt.arrival, false, &[]);
+                // The place may be that of a step of the next attempt. That step has to take a new one, or nothing would wake it.
+                if entries.leave_queue(attempt.arrival, false, &[]) {
+                    node.slots.transactions.turn(attempt.arrival).send_modify(|_| ());
+                    node.slots.wake_waiting();
+                }
             }
         }
     }
-    if has_lost_place || context.slots().iter().any(|it| it.has_queue()) {
-        node.slots.wake_waiting();
-    }
+    context.slots().iter().for_each(|entries| wake_queue(node, entries));
     reply.ok();
     Ok(())
 }

@@ -16,6 +16,7 @@ use super::link::exchange::{PeerResponse, PendingResponse, exchange};
 use super::link::wire::forward::ForwardRequest;
 use super::requests::scripts::fetch_and_offload;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, Slots, slots_of};
+use crate::exec::key_locks::Wakeups;
 use crate::exec::run;
 use crate::exec::step::{Decision, FinishAction, Step};
 use crate::exec::wait_reason::WaitReason;
@@ -24,7 +25,6 @@ use crate::peer::PeerLink;
 use crate::state::clients::reply_room::{ReplyPriority, UNLIMITED_WINDOW};
 use crate::state::stats;
 use crate::state::workers::Worker;
-use crate::util::notify;
 
 /// A node is quiet when it has sent no answer for this many milliseconds.
 const QUIET_MS: u64 = 20;
@@ -133,8 +133,7 @@ impl StepSender<'_> {
         let slots = call.step.as_ref().and_then(|it| it.slots()).map(Slots::from);
         let slots = slots.unwrap_or_else(|| slots_of(spec, db, call.args.as_args()));
         run::prefetch_keys(node, spec, db, call.args.as_args());
-        // Subscribed before the first try, so that no change is missed.
-        let mut changes = node.slots.changes();
+        let mut wakeups = Wakeups::new(node, call.step.as_deref());
         let mut since_ms = None;
         loop {
             let mut reply = BytesMut::with_capacity(BUFFER_BYTES);
@@ -156,10 +155,12 @@ impl StepSender<'_> {
                     Err(reason) => WaitReason::from(reason),
                 };
             let now_ms = clock::boot_millis();
-            if now_ms >= deadline || !matches!(reason, WaitReason::Stalled(_)) {
-                return PeerResponse::NotRun(reason);
+            match reason {
+                WaitReason::Stalled(stall) if now_ms < deadline => {
+                    wakeups.wait(Some(stall), deadline).await
+                }
+                _ => return PeerResponse::NotRun(reason),
             }
-            notify::for_change(&mut changes, deadline).await;
             reason.note_delay(node, None, *since_ms.get_or_insert(now_ms));
         }
     }

@@ -22,6 +22,7 @@ use crate::slot::{Entries, SlotGuard};
 #[derive(Default)]
 pub(crate) struct Ledger {
     records: SmallVec<LedgerRecord, 1>,
+    /// In the order of arrival.
     queue: Vec<QueuePlace>,
 }
 
@@ -71,7 +72,7 @@ fn conflict(wanted: &[KeyLock], others: &[KeyLock]) -> bool {
 
 impl<S> SlotGuard<'_, S> {
     /// Returns the requests that hold or await a lock which conflicts with one of `locks`. Each is given as its arrival, and whether it
-    /// holds the lock.
+    /// holds the lock. The holders come first, and then the others, oldest first.
     pub fn rivals(&self, locks: &[KeyLock]) -> impl Iterator<Item = (u64, bool)> {
         self.metadata().ledger().into_iter().flat_map(move |ledger| {
             let holders = ledger.records.iter().filter(move |it| conflict(locks, &it.locks));
@@ -185,15 +186,31 @@ impl Entries<'_> {
     /// Gives a request a place in the queue, or renews its place.
     pub fn join_queue(&mut self, arrival: u64, is_command: bool, locks: &[KeyLock]) {
         let queue = &mut self.ledger_or_new().queue;
-        match queue.iter_mut().find(|it| it.belongs_to(arrival, is_command, locks)) {
+        let next = queue.partition_point(|it| it.arrival < arrival);
+        // The place of a command keeps its first arrival.
+        let first = if is_command { 0 } else { next };
+        match queue[first..].iter_mut().find(|it| it.belongs_to(arrival, is_command, locks)) {
             Some(place) => place.is_renewed = true,
-            None => queue.push(QueuePlace {
-                arrival,
-                is_command,
-                locks: locks.into(),
-                is_renewed: true,
-            }),
+            None => queue.insert(
+                next,
+                QueuePlace { arrival, is_command, locks: locks.into(), is_renewed: true },
+            ),
         }
+    }
+
+    /// Returns the arrivals of the requests in the queue that have neither a holder nor an older request in their way.
+    pub fn next_in_queue(&self) -> impl Iterator<Item = u64> {
+        self.metadata.ledger().into_iter().flat_map(|Ledger { records, queue }| {
+            let is_next = |(index, place): &(usize, &QueuePlace)| {
+                let older = queue[..*index].iter().map(|it| &it.locks);
+                !records
+                    .iter()
+                    .map(|it| &it.locks)
+                    .chain(older)
+                    .any(|it| conflict(&place.locks, it))
+            };
+            queue.iter().enumerate().filter(is_next).map(|(_, place)| place.arrival)
+        })
     }
 
     /// Removes the place of a request. Returns whether it had one. `locks` matter only for a command.

@@ -20,7 +20,11 @@ impl<'c> Context<'c> {
     #[cold]
     #[inline(never)]
     fn report_keys(&self, spec: &Spec, args: Args<'_>) {
-        if spec.runs_other_commands() || !self.locked.iter().any(Entries::has_sampled_key) {
+        // A command of a transaction uses only one of its slots, of which there may be thousands.
+        let scope =
+            self.scope.and_then(|slot| self.locked.binary_search_by_key(&slot, Entries::slot).ok());
+        let used = scope.map_or(&self.locked[..], |index| &self.locked[index..=index]);
+        if spec.runs_other_commands() || !used.iter().any(Entries::has_sampled_key) {
             return;
         }
         let usage = match spec.is_write() {
@@ -33,7 +37,7 @@ impl<'c> Context<'c> {
                 entries.report_sampled(self.now, self.db, key, usage);
             }
         }
-        self.locked.iter().for_each(Entries::clear_sampled_key);
+        used.iter().for_each(Entries::clear_sampled_key);
     }
 
     /// Returns whether one of the command's keys exists. This does not count as an access.

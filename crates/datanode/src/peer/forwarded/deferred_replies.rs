@@ -22,6 +22,7 @@ use tokio::sync::{Notify, watch};
 use super::held_answers::HeldAnswers;
 use super::parked_answers::ParkedAnswers;
 use super::{FrameHeader, HeldAnswer, PendingRequests};
+use crate::exec::key_locks::Wakeups;
 use crate::gated::Hold;
 use crate::node::Node;
 use crate::peer::link::fragments::FrameWriter;
@@ -403,15 +404,14 @@ async fn run_pending(
     mut deadline: u64,
     deferred: &DeferredReplies,
 ) {
-    // Subscribed before the next try, so that no change is missed.
-    let mut changes = node.slots.changes();
+    let mut wakeups = Wakeups::new(node, pending.step.as_deref());
     let timeout_ms = deadline.saturating_sub(clock::boot_millis()).max(TIMEOUT_MS_MIN);
     stats::add(&node.stats.waiting, 1);
     let mut bytes = pending.bytes();
     let since_ms = clock::boot_millis();
     let mut explained_ms = 0;
     loop {
-        changes.mark_unchanged();
+        wakeups.reset();
         // The sender may retry elsewhere once the link has ended, so nothing more may begin here.
         if deferred.closed.get() {
             break;
@@ -466,7 +466,9 @@ async fn run_pending(
         }
         // Asked before the wait, since the slot may reopen just at the deadline.
         let may_extend_deadline = pending.may_extend_deadline(node);
-        notify::for_change(&mut changes, deadline.min(clock::boot_millis() + timeout_ms / 4)).await;
+        wakeups
+            .wait(pending.indices[0].1, deadline.min(clock::boot_millis() + timeout_ms / 4))
+            .await;
         let now = clock::boot_millis();
         pending.note_delay(node, since_ms);
         // The frame may be woken very often, so its cause is sent again only when its wait has grown by half.

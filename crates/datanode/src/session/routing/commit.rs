@@ -50,6 +50,9 @@ const VOTE_DELAY_MS_MAX: u64 = 1000;
 /// Other nodes finish an attempt themselves when its votes have been due for this many milliseconds.
 const PATIENCE_MS: u64 = 1000;
 
+/// A batch may restart once for each this many commands. A shorter one is faster if its commands run one by one, and then locks nothing.
+const COMMANDS_PER_RESTART: usize = 32;
+
 /// The delays before RELEASE is repeated. After the last one, the owners of the intents are left to ask the anchor.
 const RELEASE_PAUSES_MS: [u64; 3] = [2, 20, 200];
 
@@ -62,7 +65,7 @@ pub(super) enum CommitCaller {
     Client(ReplyIndex),
     /// One step of a barrier command.
     Barrier,
-    /// A batch of pipelined commands. It fails instead of waiting for anything but key locks, because its commands can also run one by one.
+    /// A batch of pipelined commands. It fails instead of waiting for long, because its commands can also run one by one.
     Batch,
 }
 
@@ -146,6 +149,7 @@ pub(super) async fn run(
         has_waited: false,
     };
     let mut _room: Option<ReplyCharge> = None;
+    let mut restarts = 0;
     loop {
         let mut attempt = transaction.plan();
         match transaction.run_attempt(&mut attempt).await? {
@@ -155,7 +159,14 @@ pub(super) async fn run(
                 return Ok(attempt.merged);
             }
             Some(Obstacle::Final(outcome)) => return outcome,
-            Some(Obstacle::Blocked(keys, reason)) => transaction.wait_for(keys, reason).await?,
+            Some(Obstacle::Blocked(keys, reason)) => {
+                restarts += 1;
+                let gives_up =
+                    caller == CommitCaller::Batch && restarts * COMMANDS_PER_RESTART > split.keys();
+                transaction
+                    .wait_for(keys, reason.or(gives_up.then_some(WaitReason::Overloaded)))
+                    .await?;
+            }
             Some(Obstacle::TooLarge(bytes)) => {
                 if let CommitCaller::Client(index) = caller {
                     _room = large_reply::take_room(shared, index, bytes).await;

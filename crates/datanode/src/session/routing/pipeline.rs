@@ -6,7 +6,7 @@
 //!   since the batch began. The replies count up to the first one that fails this check.
 //! - Commands with writes among them are [committed](super::commit) as one transaction.
 //!
-//! A batch waits for nothing but key locks. After any other obstacle it has had no effect, and its commands run one after the other.
+//! A batch waits for nothing but key locks, and a short one not for long. After any other obstacle it has had no effect, and its commands run one after the other.
 
 mod reads;
 
@@ -178,7 +178,9 @@ async fn run_batch(shared: Rc<ConnectionState>, plan: Plan, mut commands: Vec<Pe
         // The command that has failed runs by itself. Shorter batches waste less if more keys keep changing.
         (Plan::Reads(_), 1..) => (backlog.unbatched, backlog.reads_max) = (1, Some(2 * answered)),
         (Plan::Reads(_), 0) => (backlog.unbatched, backlog.reads_max) = (2, Some(2)),
-        (Plan::Transaction(_) | Plan::Single, _) => backlog.unbatched = commands.len() - answered,
+        (Plan::Transaction(_) | Plan::Single, _) => {
+            backlog.note_transaction(commands.len() - answered)
+        }
     }
     backlog.tried_ms = (answered < commands.len()).then_some(began_ms);
     backlog.end_batch(commands.drain(answered..));

@@ -8,9 +8,13 @@ use annulet_ring::Slot;
 use annulet_store::TransactionId;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 /// A slot becomes the preferred anchor from this heat on.
 const HOT_MIN: u8 = 2;
+
+/// The number of signals among which the transactions that wait for keys are spread.
+const TURNS: u64 = 256;
 
 /// The state of a node as a coordinator and as the owner of anchors, and its counters.
 pub(crate) struct Transactions {
@@ -21,6 +25,8 @@ pub(crate) struct Transactions {
     denied: ArcSwap<BTreeMap<u64, u64>>,
     /// For each slot, roughly how many recent attempts of this node have met a lock there. Concurrent updates may be lost.
     heat: Box<[AtomicU8]>,
+    /// The signals on which AWAIT waits, by its arrival.
+    turns: Box<[watch::Sender<u64>]>,
     /// How much longer than usual the participants have lately needed for their votes, in milliseconds.
     pub(crate) vote_delay_ms: AtomicU64,
     /// The transactions that this node has coordinated and committed.
@@ -41,6 +47,7 @@ impl Default for Transactions {
             last_number: AtomicU64::new(0),
             denied: ArcSwap::default(),
             heat: Slot::all().map(|_| AtomicU8::new(0)).collect(),
+            turns: (0..TURNS).map(|_| watch::Sender::new(0)).collect(),
             vote_delay_ms: AtomicU64::new(0),
             commits: AtomicU64::new(0),
             restarts: AtomicU64::new(0),
@@ -74,6 +81,11 @@ impl Transactions {
     /// Returns whether an attempt was [denied](Self::deny).
     pub(crate) fn has_denied(&self, id: TransactionId) -> bool {
         self.denied.load().get(&id.origin) >= Some(&id.number)
+    }
+
+    /// Returns the signal that tells the transaction with this arrival to look at its keys again. Few others share it.
+    pub(crate) fn turn(&self, arrival: u64) -> &watch::Sender<u64> {
+        &self.turns[(arrival % TURNS) as usize]
     }
 
     /// Notes that an attempt has met a lock in `slot`.

@@ -342,3 +342,39 @@ fn transactions_that_share_a_hot_key_soon_stop_restarting() {
     let restarts = cluster::total("annulet_transaction_restarts");
     assert!(restarts < 120, "{restarts} restarts");
 }
+
+#[test]
+fn a_transaction_that_ends_wakes_only_the_next_of_those_that_wait() {
+    const CLIENTS: usize = 150;
+    let nodes: [Node; 3] = cluster::start();
+    let [a, b, c] = &nodes.map(Node::key);
+    let mut clients = Vec::from_iter(nodes.repeat(CLIENTS / 3).into_iter().map(Node::connect));
+    let began = now();
+    clients.iter_mut().for_each(|client| client.send(["MSET", a, "1", b, "1", c, "1"]));
+    clients.iter_mut().for_each(|client| client.read().ok());
+    let renewals = (now() - began).as_millis() as usize / 80;
+    let tries = |node: &Node| {
+        let stalls = node.call("INFO stallstats").text();
+        let count = stalls.lines().find_map(|it| it.strip_prefix("stallstat_key_lock:count="));
+        count.map_or(0, |it| it.parse::<usize>().unwrap())
+    };
+    let tries: usize = nodes.iter().map(tries).sum();
+    assert!((CLIENTS / 2..CLIENTS * (12 + renewals)).contains(&tries), "{tries}, {renewals}");
+}
+
+#[test]
+fn pipelines_that_keep_meeting_on_the_same_keys_stop_locking_them() {
+    const ROUNDS: usize = 60;
+    let nodes: [Node; 3] = cluster::start();
+    let keys = nodes.map(Node::key);
+    let mut clients = Vec::from_iter(nodes.repeat(4).into_iter().map(Node::connect));
+    for _ in 0..ROUNDS {
+        for client in &mut clients {
+            client.send_all(keys.iter().cycle().take(15).map(|key| format!("INCR {key}")));
+        }
+        clients.iter_mut().for_each(|client| (0..15).for_each(|_| client.read().succeeds()));
+    }
+    nodes[0].call(["MGET", &keys[0], &keys[1], &keys[2]]).is(["3600", "3600", "3600"]);
+    let commits = cluster::total("annulet_transaction_commits");
+    assert!((1..240).contains(&commits), "{commits} of 720 pipelines were transactions");
+}
