@@ -121,7 +121,7 @@ pub(crate) struct ImportArgs {
 pub(crate) struct ExportArgs {
     /// The target, a Redis or Valkey server or a node of another annulet: redis://USER:PASSWORD@HOST:PORT; only HOST is required. With TLS: rediss://
     pub(crate) url: String,
-    /// Finish after the first copy, without waiting for Ctrl-C. Pauses the cluster's writers for a moment at the end
+    /// Finish after the first copy, without waiting for Ctrl-C. If clients write, they are paused for a moment at the end
     #[arg(long)]
     pub(crate) once: bool,
     /// Export only these databases, as in 1 or 0,3, and leave the target's other databases alone. 1:0 copies database 1 into database 0 [default: all]

@@ -192,8 +192,30 @@ fn each_backup_of_a_sharded_database_has_all_the_money() {
 }
 
 #[test]
+fn a_backup_gets_its_turn_among_transactions_that_always_lock_some_key() {
+    let cluster = Cluster::start(3);
+    let writers = Vec::from_iter(cluster.ports().repeat(4).into_iter().map(|port| {
+        BackgroundTask::start(move |stop| {
+            let mut client = Client::connect(port);
+            for first in (usize::from(port)..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                let names = Vec::from_iter((first..first + 10).map(|it| account(it % 30)));
+                let pairs = names.iter().flat_map(|name| [name.as_str(), "1"]);
+                client.call(&Vec::from_iter(["MSET"].into_iter().chain(pairs)));
+            }
+        })
+    }));
+    let directory = tempfile::TempDir::new().expect("a temporary directory");
+    let node = format!("127.0.0.1:{}", cluster.ports()[0]);
+    let file = directory.path().join("backup.rdb");
+    let backup = process::annulet().arg("backup").arg(file).args(["--node", &node]).output();
+    assert!(backup.as_ref().is_ok_and(|it| it.status.success()), "{backup:?}");
+    writers.into_iter().for_each(BackgroundTask::stop);
+}
+
+#[test]
 fn an_export_has_whole_transactions_whose_changes_look_like_expiry() {
-    let (source, target) = (Cluster::start(2), Cluster::start(1));
+    let source = Cluster::start(2);
+    let target = Cluster::start(1);
     let port = source.ports()[0];
     let names = Vec::from_iter((0..20).map(account));
     let mut client = Client::connect(port);

@@ -160,11 +160,12 @@ fn check_key_locks(
     call: &Call<'_>,
     guards: &mut [SlotLock<'_>],
 ) -> Result<(), Refusal> {
-    let locks =
-        key_locks::check(invocation.node, call, guards).map_err(|refusal| match refusal {
+    let locks = key_locks::check(invocation.node, call, invocation.is_readmitted, guards).map_err(
+        |refusal| match refusal {
             LockRefusal::NotRun(reason) => counted(invocation.node, Refusal::NotRun(reason)),
             LockRefusal::Step(refusal) => Refusal::Step(refusal),
-        })?;
+        },
+    )?;
     if let Some(Step::Prepare { .. }) = call.step {
         invocation.deferred.get_or_insert_default().locks = locks;
     }

@@ -4,7 +4,7 @@ use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::transaction::{AnchorView, LockRequester, LockRival, LockVerdict};
 use annulet_commands::{CommandTable, Flags, UNWATCH_KEYS, visit_keys};
 use annulet_net::clock;
-use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
+use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks, WaiterKind};
 use tokio::sync::watch;
 
 use super::call::{Call, NotRun};
@@ -65,6 +65,7 @@ impl Wakeups {
 pub(super) fn check(
     node: &Node,
     call: &Call<'_>,
+    is_readmitted: bool,
     guards: &mut [SlotLock<'_>],
 ) -> Result<Vec<KeyLocks>, LockRefusal> {
     let (requester, arrival) = match call.step {
@@ -88,6 +89,11 @@ pub(super) fn check(
         }
     };
     let is_command = requester == LockRequester::Command;
+    let kind = match (is_command, is_readmitted) {
+        (false, _) => WaiterKind::Step,
+        (true, false) => WaiterKind::Command,
+        (true, true) => WaiterKind::Readmitted,
+    };
     let takes_locks = matches!(call.step, Some(Step::Prepare { .. }));
     if !takes_locks && !guards.iter().any(SlotLock::has_ledger)
         || is_command && mutant::is(Mutant::M100)
@@ -116,7 +122,7 @@ pub(super) fn check(
         for (guard, locks) in
             guards.iter_mut().zip(&locks).filter(|(it, _)| !is_command || it.has_ledger())
         {
-            guard.entries().join_queue(arrival, is_command, locks);
+            guard.entries().join_queue(arrival, kind, locks);
         }
         return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
     }
@@ -124,7 +130,7 @@ pub(super) fn check(
     if is_command {
         for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
             let mut entries = guard.entries();
-            if entries.leave_queue(arrival, true, locks) {
+            if entries.leave_queue(arrival, kind, locks) {
                 wake_queue(node, &entries);
             }
         }

@@ -6,7 +6,7 @@ use annulet_commands::{CommandTable, Context, Outcome, Trial, visit_keys};
 use annulet_resp::Error;
 use annulet_resp::Reply;
 use annulet_store::varint::{ByteReader, put_bytes};
-use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
+use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord, WaiterKind};
 
 use super::call::{Call, is_null};
 use super::invocation::Invocation;
@@ -86,7 +86,7 @@ pub(super) fn run(
 /// Gives up the places of an attempt whose step has run.
 fn leave_queues(node: &Node, attempt: &CommitAttempt, context: &mut Context<'_>) {
     for entries in context.slots() {
-        if entries.leave_queue(attempt.arrival, false, &[]) {
+        if entries.leave_queue(attempt.arrival, WaiterKind::Step, &[]) {
             wake_queue(node, entries);
         }
     }
@@ -159,7 +159,7 @@ fn finish(
             for entries in context.slots() {
                 entries.close_ledger_record(attempt.id);
                 // The place may be that of a step of the next attempt. That step has to take a new one, or nothing would wake it.
-                if entries.leave_queue(attempt.arrival, false, &[]) {
+                if entries.leave_queue(attempt.arrival, WaiterKind::Step, &[]) {
                     node.slots.transactions.turn(attempt.arrival).send_modify(|_| ());
                     node.slots.wake_waiting();
                 }

@@ -26,11 +26,22 @@ pub(crate) struct Ledger {
     queue: Vec<QueuePlace>,
 }
 
+/// What kind of request waits for locked keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaiterKind {
+    /// A step of a transaction. Its arrival identifies its place.
+    Step,
+    /// A plain command. Such commands share one place for the same keys.
+    Command,
+    /// A command at its second admission, which a slow command needs. Its next first admission does not end its place, because a
+    /// transaction could otherwise lock the keys between the two each time.
+    Readmitted,
+}
+
 /// A request that waits for locked keys.
 struct QueuePlace {
     arrival: u64,
-    /// Whether the request is a plain command. Such commands share one place for the same keys.
-    is_command: bool,
+    kind: WaiterKind,
     locks: KeyLocks,
     /// Whether the request has been tried since the last [sweep](Entries::sweep_queue).
     is_renewed: bool,
@@ -184,17 +195,18 @@ impl Entries<'_> {
     }
 
     /// Gives a request a place in the queue, or renews its place.
-    pub fn join_queue(&mut self, arrival: u64, is_command: bool, locks: &[KeyLock]) {
+    pub fn join_queue(&mut self, arrival: u64, kind: WaiterKind, locks: &[KeyLock]) {
         let queue = &mut self.ledger_or_new().queue;
         let next = queue.partition_point(|it| it.arrival < arrival);
         // The place of a command keeps its first arrival.
-        let first = if is_command { 0 } else { next };
-        match queue[first..].iter_mut().find(|it| it.belongs_to(arrival, is_command, locks)) {
-            Some(place) => place.is_renewed = true,
-            None => queue.insert(
-                next,
-                QueuePlace { arrival, is_command, locks: locks.into(), is_renewed: true },
-            ),
+        let first = if kind == WaiterKind::Step { next } else { 0 };
+        match queue[first..].iter_mut().find(|it| it.belongs_to(arrival, kind, locks)) {
+            Some(place) => {
+                place.is_renewed = true;
+                place.kind = place.kind.max(kind);
+            }
+            None => queue
+                .insert(next, QueuePlace { arrival, kind, locks: locks.into(), is_renewed: true }),
         }
     }
 
@@ -214,8 +226,8 @@ impl Entries<'_> {
     }
 
     /// Removes the place of a request. Returns whether it had one. `locks` matter only for a command.
-    pub fn leave_queue(&mut self, arrival: u64, is_command: bool, locks: &[KeyLock]) -> bool {
-        self.retain_places(|it| !it.belongs_to(arrival, is_command, locks))
+    pub fn leave_queue(&mut self, arrival: u64, kind: WaiterKind, locks: &[KeyLock]) -> bool {
+        self.retain_places(|it| it.kind > kind || !it.belongs_to(arrival, kind, locks))
     }
 
     /// Removes the places that were not renewed since the previous call. Returns whether the queue had any place.
@@ -255,9 +267,12 @@ impl Entries<'_> {
 }
 
 impl QueuePlace {
-    fn belongs_to(&self, arrival: u64, is_command: bool, locks: &[KeyLock]) -> bool {
-        self.is_command == is_command
-            && if is_command { self.locks[..] == *locks } else { self.arrival == arrival }
+    fn belongs_to(&self, arrival: u64, kind: WaiterKind, locks: &[KeyLock]) -> bool {
+        match (self.kind, kind) {
+            (WaiterKind::Step, WaiterKind::Step) => self.arrival == arrival,
+            (WaiterKind::Step, _) | (_, WaiterKind::Step) => false,
+            _ => self.locks[..] == *locks,
+        }
     }
 }
 

@@ -42,6 +42,11 @@ impl<'s, 'a> Attempt<'s, 'a> {
         let (mut source, tracker) = servers.connect_cluster().await?;
         let (mut target, dialect) = servers.connect_target().await?;
         check_clocks(&mut source, &mut target).await?;
+        // The end may need a pause. This request is malformed, so it only shows whether the user has the permission.
+        let pause = source.try_call(&["CLIENT", "PAUSE", "never"]).await?;
+        if matches!(&pause, Value::Error(error) if error.code == "NOPERM") {
+            return Err(source.unexpected(&"CLIENT PAUSE", &pause));
+        }
         let source_baseline = InfoBaseline::read(&mut source).await?;
         let changes = ChangeTracker::start(tracker).await?;
         // The last copy stays in the target while the cluster cannot be read.

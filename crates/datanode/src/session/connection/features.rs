@@ -115,6 +115,10 @@ pub(crate) struct RoutingState {
     pub(crate) has_queued_pop: Cell<bool>,
     /// Set when a queued command times out, until the next command leaves the backlog.
     pub(crate) has_timed_out: Cell<bool>,
+    /// This many commands have to leave the backlog before a pipeline runs as a transaction again.
+    pub(crate) backoff_left: Cell<u16>,
+    /// The next value of `backoff_left`. It grows while the transactions of pipelines keep failing.
+    pub(crate) backoff: Cell<u16>,
     /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
     /// for lack of room, so that this happens to each read at most once.
     pub(crate) coalesces_from: Cell<u64>,
@@ -141,6 +145,8 @@ impl RoutingState {
             split_waits: OnceCell::new(),
             has_queued_pop: Cell::new(false),
             has_timed_out: Cell::new(false),
+            backoff_left: Cell::new(0),
+            backoff: Cell::new(0),
             coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),
         }

@@ -92,6 +92,8 @@ struct Transaction<'a, 'r> {
     slots: Vec<Slot>,
     arrival: u64,
     vote_ms: u64,
+    /// Whether the size of the request has doubled the time for its votes.
+    is_large: bool,
     /// The limit for the reply to each step.
     reply_bytes_max: u64,
     /// Whether DECIDE runs all commands of the anchor's owner. That is atomic only if their slots have no change records.
@@ -140,6 +142,7 @@ pub(super) async fn run(
         vote_ms: VOTE_MS
             + state.vote_delay_ms.load(Relaxed)
             + (request_bytes / BYTES_PER_VOTE_MS) as u64,
+        is_large: (request_bytes / BYTES_PER_VOTE_MS) as u64 > VOTE_MS,
         reply_bytes_max: match caller {
             CommitCaller::Client(_) => shared.frame_window(shared.waiting()).into(),
             CommitCaller::Batch => shared.frame_window(1).into(),
@@ -295,7 +298,7 @@ impl Transaction<'_, '_> {
             return Ok(Some(Obstacle::Blocked(keys.clone(), reason)));
         }
         if !attempt.prepared.is_empty() {
-            self.wait_for_quiet_owners(attempt).await?;
+            self.ask_owners(attempt).await?;
         }
         let began_ms = clock::boot_millis();
         let mut phase = CommitPhase::Preparing;
@@ -370,11 +373,11 @@ impl Transaction<'_, '_> {
 
     /// Makes sure that those owners run which would keep the keys of the others locked for long if they hung.
     ///
-    /// That holds for the anchor, because nobody could tell whether it has decided, and for all owners if the votes may take long.
-    async fn wait_for_quiet_owners(&mut self, attempt: &Attempt) -> Result<(), Error> {
-        let voters = if self.vote_ms > 2 * VOTE_MS { &attempt.prepared[..] } else { &[] };
+    /// That holds for the anchor, because nobody could tell whether it has decided, and for all owners of a large request.
+    async fn ask_owners(&mut self, attempt: &Attempt) -> Result<(), Error> {
+        let voters = if self.is_large { &attempt.prepared[..] } else { &[] };
         for keys in voters.iter().chain([&attempt.decided]) {
-            if self.sender.is_quiet(&attempt.view, self.slots[keys[0]]) {
+            if self.is_large || self.sender.is_quiet(&attempt.view, self.slots[keys[0]]) {
                 let shortest = keys.iter().copied().min_by_key(|key| self.split.key_bytes(*key));
                 self.wait_for(Vec::from_iter(shortest), None).await?;
             }

@@ -42,6 +42,9 @@ const BYTES_MAX: usize = 1024 * 1024;
 /// the CPU time for each command, and its locks make other clients wait.
 const ROUND_TRIPS_MAX: usize = 6;
 
+/// A connection whose transactions keep failing tries another one after this many commands.
+const BACKOFF_MAX: u16 = 4096;
+
 /// The replies before a batch wait at most this long for it, so that they can be written together with its replies.
 const CORK_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -93,6 +96,7 @@ pub(super) fn start_next(
         if !has_failed {
             command.arrival_ms = command.arrival_ms.max(since_ms);
         }
+        shared.routing.backoff_left.update(|it| it.saturating_sub(1));
         order.wait(command).into_iter().for_each(&spawn);
         // The slot queues keep only the commands of one slot in order.
         if slots.len() != 1 {
@@ -130,11 +134,11 @@ fn plan(shared: &ConnectionState, backlog: &Backlog) -> Plan {
     let is_gated = shared.node.durability.replication.has_sync_replicas();
     for command in waiting.iter().take(COMMANDS_MAX).take_while(|it| is_batchable(it, first)) {
         bytes += command.request.len();
-        if bytes > BYTES_MAX {
+        let is_read = !command.head.spec.has_effects();
+        if bytes > BYTES_MAX || !is_read && shared.routing.backoff_left.get() > 0 {
             break;
         }
         let slot = command.slots[0];
-        let is_read = !command.head.spec.has_effects();
         let needs_trip = previous.replace(slot) != Some(slot)
             && (!is_read && is_gated || shared.node.topology.is_remote(slot));
         round_trips += usize::from(needs_trip && !(is_read && is_reading_remotely));
@@ -178,8 +182,13 @@ async fn run_batch(shared: Rc<ConnectionState>, plan: Plan, mut commands: Vec<Pe
         // The command that has failed runs by itself. Shorter batches waste less if more keys keep changing.
         (Plan::Reads(_), 1..) => (backlog.unbatched, backlog.reads_max) = (1, Some(2 * answered)),
         (Plan::Reads(_), 0) => (backlog.unbatched, backlog.reads_max) = (2, Some(2)),
-        (Plan::Transaction(_) | Plan::Single, _) => {
-            backlog.note_transaction(commands.len() - answered)
+        (Plan::Transaction(_) | Plan::Single, 1..) => shared.routing.backoff.update(|it| it / 2),
+        // Pipelines that keep meeting on the same keys stop taking locks, which would hold up the others too.
+        (Plan::Transaction(_) | Plan::Single, 0) => {
+            let failed = commands.len() as u16;
+            backlog.unbatched = commands.len();
+            shared.routing.backoff_left.set(failed + shared.routing.backoff.get());
+            shared.routing.backoff.update(|it| BACKOFF_MAX.min(4 * it + failed));
         }
     }
     backlog.tried_ms = (answered < commands.len()).then_some(began_ms);

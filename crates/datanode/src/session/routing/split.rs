@@ -42,6 +42,7 @@ use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::Retry;
 use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, UNLIMITED_WINDOW};
+use crate::state::stall::Stall;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::encode;
@@ -324,6 +325,10 @@ async fn run_at_owners(
         // The command may wait for room until an earlier one, which needs this permit, has its reply.
         drop(permit.take());
         retry.wait(slot, &wait_reason).await?;
+        // A read that keeps meeting locks has to take its own, or it might never get its turn on all nodes.
+        if checks_stamps && matches!(wait_reason, WaitReason::Stalled(Stall::KeyLock)) {
+            return Err(StepRefusal::Changed.into());
+        }
     }
 }
 

@@ -153,6 +153,7 @@ fn a_large_write_to_a_node_that_hangs_keeps_no_key_of_another_node_locked() {
     let [entry, healthy, hung] = cluster::start();
     let [a, b, c] = &[entry, healthy, hung].map(Node::key);
     let mut client = entry.connect();
+    client.call(["GET", c]).is(NIL);
     hung.pause();
     client.send(["MSET", a, "1", b, "1", c, &"x".repeat(2_000_000)]);
     run_for(Duration::from_millis(500));

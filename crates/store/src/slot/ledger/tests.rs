@@ -5,7 +5,7 @@ use annulet_ring::Slot;
 use crate::value::{ByteStrings, List, ListEdit};
 use crate::{
     CommitAttempt, Db, Effect, Entries, KeyLock, Keyspace, LedgerRecord, TransactionId, UnixMillis,
-    WatchToken,
+    WaiterKind, WatchToken,
 };
 
 const NOW: UnixMillis = UnixMillis(1_000_000);
@@ -90,7 +90,7 @@ fn locks_conflict_by_key_and_by_mode() {
     let keyspace = Keyspace::new(1, |_| ());
     let mut guard = keyspace.lock(slot());
     prepare(&mut guard.entries());
-    guard.entries().join_queue(9, false, &[KeyLock::new(Some(OTHER), false)]);
+    guard.entries().join_queue(9, WaiterKind::Step, &[KeyLock::new(Some(OTHER), false)]);
     let rivals =
         |key, is_exclusive| Vec::from_iter(guard.rivals(&[KeyLock::new(key, is_exclusive)]));
     assert_eq!(rivals(Some(KEY), false), [(4, true)]);
@@ -102,6 +102,21 @@ fn locks_conflict_by_key_and_by_mode() {
     let mut entries = guard.entries();
     assert!(entries.sweep_queue() && entries.has_queue());
     assert!(entries.sweep_queue() && !entries.has_queue());
+}
+
+#[test]
+fn a_slow_command_keeps_its_place_until_its_second_admission() {
+    let keyspace = Keyspace::new(1, |_| ());
+    let mut guard = keyspace.lock(slot());
+    let mut entries = guard.entries();
+    let locks = [KeyLock::new(Some(KEY), true)];
+    entries.join_queue(9, WaiterKind::Step, &locks);
+    entries.join_queue(5, WaiterKind::Readmitted, &locks);
+    entries.join_queue(12, WaiterKind::Command, &locks);
+    assert!(!entries.leave_queue(13, WaiterKind::Command, &locks));
+    assert_eq!(Vec::from_iter(entries.next_in_queue()), [5]);
+    assert!(entries.leave_queue(14, WaiterKind::Readmitted, &locks));
+    assert_eq!(Vec::from_iter(entries.next_in_queue()), [9]);
 }
 
 /// Data directories of format 5 have these bytes, so they must never change.

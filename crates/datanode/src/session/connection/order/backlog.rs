@@ -9,9 +9,6 @@ use annulet_ring::Slot;
 
 use super::{CommandOrder, PendingCommand};
 
-/// After this many further commands, a connection whose transactions keep failing tries another one.
-const BACKOFF_MAX: usize = 4096;
-
 /// The commands that have not entered a slot queue.
 #[derive(Default)]
 pub(crate) struct Backlog {
@@ -22,8 +19,6 @@ pub(crate) struct Backlog {
     bytes: usize,
     /// This many commands run one after the other, because their batch has failed.
     pub(crate) unbatched: usize,
-    /// This many further commands run one after the other if a transaction fails. It grows while transactions keep failing.
-    backoff: usize,
     /// The most commands in the next batch of reads, if an earlier one was cut short.
     pub(crate) reads_max: Option<usize>,
     /// When the batch began that has left the first command unanswered, in milliseconds since boot.
@@ -62,7 +57,7 @@ impl Backlog {
 
     pub(crate) fn push(&mut self, command: PendingCommand) {
         if self.len() == 0 {
-            (self.reads_max, self.latest, self.tried_ms) = (None, None, None);
+            (self.unbatched, self.reads_max, self.latest, self.tried_ms) = (0, None, None, None);
         }
         self.bytes += command.request.len();
         self.commands.push_back(command);
@@ -97,16 +92,6 @@ impl Backlog {
             self.bytes += command.request.len();
             self.commands.push_front(command);
         }
-    }
-
-    /// Notes the end of a transaction that has left `failed` commands to run one after the other.
-    ///
-    /// Pipelines that keep meeting on the same keys thus stop taking locks, which would hold up the others too.
-    pub(crate) fn note_transaction(&mut self, failed: usize) {
-        (self.unbatched, self.backoff) = match failed {
-            0 => (0, self.backoff / 2),
-            _ => (failed + self.backoff, BACKOFF_MAX.min(4 * self.backoff + failed)),
-        };
     }
 
     /// Notes that a command has timed out on `slot`. `None` stands for the slot of the command that has left the backlog last.
