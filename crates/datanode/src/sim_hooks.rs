@@ -30,8 +30,8 @@ thread_local! {
     static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
     static HAS_SMALL_WINDOWS: Cell<bool> = const { Cell::new(false) };
     /// The commands that PREPARE has run on trial, by attempt and slot.
-static PREPARED: RefCell<BTreeMap<(TransactionId, Slot), Vec<[Vec<u8>; 3]>>> = const { RefCell::new(BTreeMap::new()) };
-/// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
+    static PREPARED: RefCell<BTreeMap<(TransactionId, Slot), Vec<[Vec<u8>; 3]>>> = const { RefCell::new(BTreeMap::new()) };
+    /// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
     static STALE_OFFSETS: RefCell<BTreeMap<u32, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -64,6 +64,8 @@ pub struct ExecutedCommand {
     pub write: bool,
     /// The number of the slot's latest effect before it, and after it.
     pub sequence: (u64, u64),
+    /// The attempt whose intent has had the command's effect, if any.
+    pub intent: Option<TransactionId>,
     /// The command's name and first two arguments.
     pub args: [Vec<u8>; 3],
 }
@@ -108,6 +110,7 @@ pub(crate) fn ran(
         write: spec.is_write(),
         sequence: (before, after),
         args: words(args),
+        intent: if let Some(CommitStep::Apply(id)) = step { Some(id) } else { None },
     };
     let mut nested = Vec::new();
     if spec.flags.contains(Flags::TRANSACTION_PARTS) {

@@ -99,11 +99,13 @@ pub(crate) struct ExecutedWrite {
     pub(crate) process: (u32, u32),
     pub(crate) slot: Slot,
     pub(crate) epoch: Epoch,
+    /// The origin and the number of the attempt whose intent it was in, if any.
+    pub(crate) intent: Option<(u64, u64)>,
 }
 
 impl fmt::Display for ExecutedWrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { at, process: (host, boot), slot, epoch } = self;
+        let Self { at, process: (host, boot), slot, epoch, .. } = self;
         write!(f, "at {at:?} on host {host} (start {boot}) in slot {slot} at epoch {epoch}")
     }
 }
@@ -156,8 +158,9 @@ impl Checkers {
         let host = ran.process.0;
         tracing::trace!(host, slot = %ran.slot, epoch = %ran.epoch, write = ran.write, ?ran.at, "ran");
         if ran.write && !word.is_empty() && word.len() <= WORD_BYTES_MAX {
-            let ExecutedCommand { at, process, slot, epoch, .. } = *ran;
-            let written = ExecutedWrite { at, process, slot, epoch };
+            let ExecutedCommand { at, process, slot, epoch, intent, .. } = *ran;
+            let intent = intent.map(|id| (id.origin, id.number));
+            let written = ExecutedWrite { at, process, slot, epoch, intent };
             let word = String::from_utf8_lossy(word).into_owned();
             let writes = self.written.entry(word).or_default();
             writes.insert(writes.partition_point(|it| it.epoch <= epoch), written);

@@ -130,13 +130,19 @@ impl<'a> Key<'a> {
         // A failover may undo a write, which then runs again at the new owner. The value shows if both have counted.
         let may_be_undone =
             |ran: &ExecutedWrite| self.world.disk.content().ends_by_failover(ran.slot, ran.epoch);
-        // A copy from disk has no deduplication records, so nothing is retried against it.
+        // A copy from disk has no deduplication records, so nothing is retried against it. It may still have an intent, which is then applied again.
         let is_retry = |pair: &[ExecutedWrite]| {
             let first = pair[0].epoch;
             let second = pair[1].epoch;
+            let is_same_intent = pair[0].intent.is_some() && pair[0].intent == pair[1].intent;
             first != second
                 && may_be_undone(&pair[0])
-                && !self.world.durability.borrow().is_restored_between(self.slot, first, second)
+                && (is_same_intent
+                    || !self
+                        .world
+                        .durability
+                        .borrow()
+                        .is_restored_between(self.slot, first, second))
         };
         if !ran.windows(2).all(is_retry) {
             checks.violated(format!(

@@ -304,7 +304,7 @@ impl Transaction<'_, '_> {
         let mut phase = CommitPhase::Preparing;
         let mut obstacle = None;
         let mut has_reply = true;
-        let mut delayed = Vec::new();
+
         loop {
             let outcome = match phase {
                 CommitPhase::Preparing | CommitPhase::Deciding => {
@@ -322,7 +322,7 @@ impl Transaction<'_, '_> {
                         StepOutcome::Accepted
                     }
                     Ok(None)
-                        if self.may_have_lost(attempt, &[attempt.header.anchor])
+                        if self.may_have_lost(attempt, [attempt.header.anchor])
                             || clock::boot_millis() >= began_ms + DECISION_TRUSTED_MS =>
                     {
                         self.release(attempt);
@@ -337,12 +337,7 @@ impl Transaction<'_, '_> {
                     let slots = &mut attempt.participants;
                     match self.sender.finish(FinishAction::Apply, &attempt.header, slots).await {
                         Ok(()) => StepOutcome::Accepted,
-                        Err((slot, reason)) => {
-                            if delayed.is_empty() {
-                                delayed.clone_from(slots);
-                            }
-                            self.back_off(slot, &reason).await?
-                        }
+                        Err((slot, reason)) => self.back_off(slot, &reason).await?,
                     }
                 }
                 CommitPhase::Releasing => {
@@ -352,9 +347,10 @@ impl Transaction<'_, '_> {
                 CommitPhase::Aborted => return Ok(obstacle.or(Some(Obstacle::Adjusted))),
                 CommitPhase::Committed => {
                     self.sender.forget(&attempt.header);
+                    let prepared = attempt.prepared.iter().flatten().map(|key| self.slots[*key]);
                     return match has_reply {
                         // A slot that has lost its intent confirms APPLY too.
-                        _ if self.may_have_lost(attempt, &delayed) => {
+                        _ if self.may_have_lost(attempt, prepared) => {
                             Err(self.unknown("a node has failed, and may have lost its part"))
                         }
                         true => Ok(None),
@@ -568,16 +564,17 @@ impl Transaction<'_, '_> {
 
     /// Returns whether one of `slots` may have lost confirmed records since an attempt began. That is so if it has started again empty, or
     /// has failed over to an asynchronous replica.
-    fn may_have_lost(&self, attempt: &Attempt, slots: &[Slot]) -> bool {
+    fn may_have_lost(&self, attempt: &Attempt, slots: impl IntoIterator<Item = Slot>) -> bool {
         let node = &self.shared.node;
-        slots.iter().any(|&slot| {
-            let view = node.topology.view();
-            let epoch = attempt.view.epoch(slot);
-            view.began(slot) > epoch
-                || view.has_failed_since(slot, epoch)
-                    && node.durability.replication.may_lose_writes_in_failover()
-                    && !(view.policy().is_sync() && attempt.view.policy().is_sync())
-        })
+        let view = node.topology.view();
+        view.version() != attempt.view.version()
+            && slots.into_iter().any(|slot| {
+                let epoch = attempt.view.epoch(slot);
+                view.began(slot) > epoch
+                    || view.has_failed_since(slot, epoch)
+                        && node.durability.replication.may_lose_writes_in_failover()
+                        && !(view.policy().is_sync() && attempt.view.policy().is_sync())
+            })
     }
 
     fn unknown(&self, reason: &str) -> Error {

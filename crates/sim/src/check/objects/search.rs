@@ -129,8 +129,14 @@ impl Search<'_> {
     /// Pushes the configurations in which one more operation with an unknown outcome has taken effect.
     fn push_unknown(&mut self, from: &Configuration, stack: &mut Vec<Configuration>) {
         let mut has_tried_unobserved = false;
+        // An operation stays minimal, so equal commands are interchangeable from then on.
+        let mut tried = Vec::new();
         for operation in self.unknown {
-            if !from.applied.contains(&operation.id) && self.is_minimal(&from.prefix, operation) {
+            if !from.applied.contains(&operation.id)
+                && !tried.contains(&operation.command)
+                && self.is_minimal(&from.prefix, operation)
+            {
+                tried.push(operation.command);
                 if self.unobserved.contains(&operation.id)
                     && std::mem::replace(&mut has_tried_unobserved, true)
                 {

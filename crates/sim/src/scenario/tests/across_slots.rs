@@ -78,6 +78,22 @@ fn a_client_does_not_notice_that_the_owner_of_an_intent_fails_over() {
 }
 
 #[test]
+fn a_client_learns_that_an_intent_was_lost_before_the_decision() {
+    let [entry, anchor, owner] = cluster::with().setting("forward_timeout_ms", "20000").start();
+    let [a, b] = &[anchor, owner].map(Node::key);
+    let mut client = queue_increments(entry, &[a, b]);
+    // The first frame asks whether the anchor runs.
+    let trap = Trap::set_after(1, entry, anchor, "FWD");
+    client.send("EXEC");
+    let decide = trap.wait();
+    owner.kill();
+    owner.start();
+    wait_until("the slot is served again", || entry.call(["GET", b]).error_code().is_none());
+    decide.release();
+    client.read().fails("INDETERMINATE");
+}
+
+#[test]
 fn a_decided_transaction_is_completed_after_all_nodes_have_lost_power() {
     let nodes: [Node; 2] = cluster::with().data_dirs().setting("appendfsync", "always").start();
     let [entry, owner] = nodes;
