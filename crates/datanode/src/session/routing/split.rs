@@ -159,6 +159,10 @@ impl ReplyTarget {
         if let Self::Client { index, .. } = self { Some(index) } else { None }
     }
 
+    fn reply_bytes_max(self) -> u64 {
+        if let Self::Step { reply_bytes_max } = self { reply_bytes_max } else { u64::MAX }
+    }
+
     /// Returns the index by which a retry of the command is deduplicated, if it is.
     fn deduplicated_index(self) -> Option<ReplyIndex> {
         if let Self::Client { index, has_one_slot: true } = self { Some(index) } else { None }
@@ -254,10 +258,7 @@ async fn run_at_owners(
         let sent = shared.send_time();
         let ids = deduplicated.map(|index| shared.encode_ids(sent, std::iter::once(index)));
         let checks_stamps = is_snapshot && owners.len() > 1 && !mutant::is(Mutant::M103);
-        let reply_bytes_max = match target {
-            ReplyTarget::Step { reply_bytes_max } => reply_bytes_max,
-            ReplyTarget::Client { .. } => u64::MAX,
-        };
+        let reply_bytes_max = target.reply_bytes_max();
         let step = |tick: &dyn Fn() -> u64| {
             let since = if checks_stamps { tick() } else { u64::MAX };
             (checks_stamps || reply_bytes_max < u64::MAX)
