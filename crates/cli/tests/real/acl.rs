@@ -166,10 +166,12 @@ fn an_edited_acl_file_counts_at_the_next_start_and_an_unchanged_one_does_not() {
         let port = port.unwrap_or_else(|| cluster.next_port());
         start_with(&mut cluster, port, &[("ANNULET_DATANODE__ACLFILE", file)]);
         assert_eq!(texts(call(&mut Client::connect(port), "ACL USERS")), expected);
+        wait::until("the other node has the users", TIMEOUT, || {
+            texts(call(&mut Client::connect(observer), "ACL USERS")) == expected
+        });
         port
     };
     let first = start(None, &old, &["default", "old"]);
-    assert_eq!(texts(call(&mut Client::connect(observer), "ACL USERS")), ["default", "old"]);
     let second = start(None, &old, &["default", "old"]);
     start(Some(first), &new, &["default", "new"]);
     run(observer, "ACL SETUSER later");
