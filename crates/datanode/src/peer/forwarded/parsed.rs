@@ -198,7 +198,7 @@ fn mark_commands_before_writes(commands: &mut [ParsedCommand], db: Db) {
 /// Looks up the command that these arguments name. Returns `None` if it is unknown, or if nodes never forward it.
 #[inline]
 pub(super) fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
-    // An internal name would cost the text of an error.
+    // Internal commands begin with a star. Looking one up among those of clients would format an error that nobody reads.
     let spec = match args.name().starts_with(b"*") {
         true => {
             annulet_commands::find_internal(args.name()).filter(|it| it.arity.accepts(args.len()))

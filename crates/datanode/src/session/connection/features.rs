@@ -117,7 +117,8 @@ pub(crate) struct RoutingState {
     pub(crate) has_timed_out: Cell<bool>,
     /// This many commands have to leave the backlog before a pipeline runs as a transaction again.
     pub(crate) backoff_left: Cell<u16>,
-    /// The next value of `backoff_left`. It grows while the transactions of pipelines keep failing.
+    /// What the next failed transaction adds to `backoff_left`, besides its own commands.
+    /// It grows while the transactions of pipelines keep failing.
     pub(crate) backoff: Cell<u16>,
     /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
     /// for lack of room, so that this happens to each read at most once.

@@ -367,9 +367,9 @@ impl Transaction<'_, '_> {
         }
     }
 
-    /// Makes sure that those owners run which would keep the keys of the others locked for long if they hung.
+    /// Waits for an answer from each owner that would keep other nodes' keys locked for long if it hung.
     ///
-    /// That holds for the anchor, because nobody could tell whether it has decided, and for all owners of a large request.
+    /// Those are a quiet anchor, because nobody could tell whether it has decided, and all owners of a large request.
     async fn ask_owners(&mut self, attempt: &Attempt) -> Result<(), Error> {
         let voters = if self.is_large { &attempt.prepared[..] } else { &[] };
         for keys in voters.iter().chain([&attempt.decided]) {
