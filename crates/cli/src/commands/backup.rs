@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use annulet_client::{ServerError, Value};
 use annulet_commands::{RdbDialect, RdbEncoder, printable, read_libraries};
-use annulet_net::{clock, random};
+use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::{Db, DumpDecoder, DumpedEntry};
 use tempfile::NamedTempFile;
@@ -28,9 +28,9 @@ use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, in
 const PIPELINE_SLOTS: usize = 32;
 /// How often the dumps may fail while the topology stays the same and no other backup runs.
 const ATTEMPTS_MAX: u32 = 8;
-/// The longest pause before the second attempt, in milliseconds. It doubles with each further one.
-const FIRST_PAUSE_MS: u64 = 500;
-const PAUSE_MS_MAX: u64 = 5000;
+/// The pause before the second attempt, in milliseconds. It doubles with each further one.
+const FIRST_PAUSE_MS: u64 = 250;
+const PAUSE_MS_MAX: u64 = 2500;
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
     let stop = StopRequest::listen("run the backup again")?;
@@ -53,6 +53,8 @@ struct BackupFile {
     path: PathBuf,
     output: BufWriter<NamedTempFile>,
     written: WriteCheckpoint,
+    /// When the backup began, in Unix microseconds. Of two backups, the nodes let the older one go first.
+    began_micros: u64,
 }
 
 /// What a file has so far. A copy is a checkpoint.
@@ -140,8 +142,8 @@ impl BackupFile {
             ServerKind::Redis7 => RdbDialect::Redis7,
             ServerKind::Valkey => RdbDialect::Valkey,
         });
-        let mut file =
-            Self { path, output, written: WriteCheckpoint { encoder, bytes: 0, keys: 0 } };
+        let written = WriteCheckpoint { encoder, bytes: 0, keys: 0 };
+        let mut file = Self { path, output, written, began_micros: clock::unix_micros() };
         file.append(encoder.header().as_bytes())?;
         file.append(&RdbEncoder::auxiliary("ctime", &(clock::unix_millis() / 1000).to_string()))?;
         if let Some(chosen) = &args.db {
@@ -203,8 +205,7 @@ impl BackupFile {
                 Err(AttemptError::Fatal(error)) => return Err(error),
                 Err(AttemptError::Refused(error)) => error,
             };
-            // Two backups that begin together replace each other's dumps. Pauses of different lengths let one of them get ahead.
-            tokio::time::sleep(Duration::from_millis(random::u64() % pause_ms)).await;
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             pause_ms = PAUSE_MS_MAX.min(2 * pause_ms);
             let before = std::mem::replace(&mut version, topology_version(target).await?);
             // A migration and another backup end by themselves.
@@ -237,12 +238,12 @@ impl BackupFile {
     ) -> Result<(), AttemptError> {
         progress.stop.check()?;
         target.call(db, "MULTI").await?;
-        let begun =
-            match all_slots::outcome(target.pipeline(&all_slots::transaction(keys, b"0")).await?) {
-                Value::Array(replies) if replies.len() == keys.len() => replies,
-                Value::Error(error) => return Err(AttemptError::Refused(error)),
-                _ => return Err(malformed().into()),
-            };
+        let begin = all_slots::transaction(keys, format!("@{}", self.began_micros).as_bytes());
+        let begun = match all_slots::outcome(target.pipeline(&begin).await?) {
+            Value::Array(replies) if replies.len() == keys.len() => replies,
+            Value::Error(error) => return Err(AttemptError::Refused(error)),
+            _ => return Err(malformed().into()),
+        };
         let mut open = VecDeque::new();
         for (key, reply) in keys.iter().zip(&begun) {
             let cursor = parse_reply(reply)?.cursor.to_vec();
@@ -326,7 +327,7 @@ impl BackupFile {
 
     /// Gives a finished file its name. Returns a line that describes it.
     fn persist(self) -> CliResult<String> {
-        let Self { path, output, written } = self;
+        let Self { path, output, written, .. } = self;
         let persist = || {
             output.into_inner()?.persist(&path)?;
             std::fs::File::open(folder_of(&path))?.sync_all()

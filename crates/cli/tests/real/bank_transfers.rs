@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use crate::large_migrations::describe;
 use crate::support::background::BackgroundTask;
+use crate::support::process::Process;
 use crate::support::{Client, Cluster, Value, process, unsharded, wait};
 use crate::unsharded::{holder, resize};
 
@@ -191,10 +192,9 @@ fn each_backup_of_a_sharded_database_has_all_the_money() {
     transfers.into_iter().for_each(BackgroundTask::stop);
 }
 
-#[test]
-fn a_backup_gets_its_turn_among_transactions_that_always_lock_some_key() {
-    let cluster = Cluster::start(3);
-    let writers = Vec::from_iter(cluster.ports().repeat(4).into_iter().map(|port| {
+/// Starts clients whose transactions always keep some of 30 accounts locked.
+fn contend(cluster: &Cluster) -> Vec<BackgroundTask<()>> {
+    let start = |port| {
         BackgroundTask::start(move |stop| {
             let mut client = Client::connect(port);
             for first in (usize::from(port)..).take_while(|_| !stop.load(Ordering::Relaxed)) {
@@ -203,12 +203,23 @@ fn a_backup_gets_its_turn_among_transactions_that_always_lock_some_key() {
                 client.call(&Vec::from_iter(["MSET"].into_iter().chain(pairs)));
             }
         })
-    }));
+    };
+    cluster.ports().repeat(4).into_iter().map(start).collect()
+}
+
+#[test]
+fn two_backups_get_their_turns_among_transactions_that_always_lock_some_key() {
+    let cluster = Cluster::start(3);
+    let writers = contend(&cluster);
     let directory = tempfile::TempDir::new().expect("a temporary directory");
-    let node = format!("127.0.0.1:{}", cluster.ports()[0]);
-    let file = directory.path().join("backup.rdb");
-    let backup = process::annulet().arg("backup").arg(file).args(["--node", &node]).output();
-    assert!(backup.as_ref().is_ok_and(|it| it.status.success()), "{backup:?}");
+    let backups = [0, 1].map(|number| {
+        let node = format!("127.0.0.1:{}", cluster.ports()[number]);
+        let name = format!("backup{number}");
+        Process::start(directory.path(), &name, &["backup", &name, "--node", &node], &[])
+    });
+    for mut backup in backups {
+        assert!(backup.wait_for_exit(Duration::from_secs(120)).success(), "{}", backup.log());
+    }
     writers.into_iter().for_each(BackgroundTask::stop);
 }
 

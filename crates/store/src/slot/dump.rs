@@ -6,6 +6,9 @@
 //! A backup begins the dumps of the sharded databases in all slots at one moment, and then reads them one after the other. So these dumps
 //! are idle only if none of them is read. Writers [wait](DumpUsage::holds_writes) for them instead of making them exceed their limit.
 //!
+//! A backup has a number, and a lower number means an older backup. A backup replaces the dumps of younger ones, and waits for older ones.
+//! So the oldest one ends, in whatever order their requests reach the nodes.
+//!
 //! ```text
 //! chunks = entry...     a chunk ends after any piece
 //! entry  = [database u8][deadline u64, 0 for none][key][type u8][piece]...[0]
@@ -40,7 +43,7 @@ const SMALL_ENTRY_BYTES_MAX: u64 = 4096;
 const PIECE_BYTES: usize = 32 * 1024;
 /// A dump that has not been continued for this long is dropped, in milliseconds.
 const IDLE_MS_MAX: u64 = 30_000;
-/// A dump counts as being read for this many milliseconds after a chunk.
+/// A dump counts as being read for this many milliseconds after its beginning, and after each chunk.
 const ACTIVE_MS: u64 = 2000;
 /// A dump of the sharded databases is urgent when it has kept this many bytes.
 const URGENT_BYTES: u64 = 256 * 1024;
@@ -53,15 +56,17 @@ pub enum DumpError {
     /// The dump has to start again: the slot has migrated or was flushed, another dump has begun, the dump was idle for 30 s, or it has
     /// exceeded its memory limit.
     Aborted,
-    /// The dump would replace one that is being read.
+    /// An older backup is being read.
     Busy,
 }
 
 /// The state of the dump of one slot.
 pub(crate) struct SlotDump {
     kind: DbKind,
+    /// The number of its backup.
+    backup: u64,
     began_at: UnixMillis,
-    /// When its last chunk was read. It is 0 before the first.
+    /// When it began, or when its last chunk was read.
     continued_at: UnixMillis,
     /// The token that the next call must give. It changes with each chunk, so a repeated call cannot skip one.
     token: u64,
@@ -95,7 +100,9 @@ pub(crate) struct DumpUsage {
     has_exempt: AtomicBool,
     /// Writers wait while `bytes` exceeds this.
     hold_bytes: AtomicU64,
-    /// When a dump of the sharded databases was last read, in Unix milliseconds.
+    /// The number of the backup that has last begun a dump of the sharded databases.
+    backup: AtomicU64,
+    /// When a dump of the sharded databases was last begun or read, in Unix milliseconds.
     continued_at: AtomicU64,
     /// The slots whose dumps have become [urgent](URGENT_BYTES), and which the reader has not been told of.
     urgent: Mutex<Vec<Slot>>,
@@ -188,8 +195,8 @@ impl SlotDump {
 }
 
 impl Entries<'_> {
-    /// Begins a dump of all databases of one kind, and returns its token, or 0 if the slot is empty. The dump is dropped when all dumps of
-    /// the keyspace take more than `bytes_max`.
+    /// Begins a dump of all databases of one kind for a `backup`, and returns its token, or 0 if the slot is empty. The dump is dropped when
+    /// all dumps of the keyspace take more than `bytes_max`.
     ///
     /// # Errors
     /// [`DumpError::Busy`].
@@ -197,13 +204,15 @@ impl Entries<'_> {
         &mut self,
         now: UnixMillis,
         kind: DbKind,
+        backup: u64,
         bytes_max: u64,
     ) -> Result<u64, DumpError> {
         let usage = Arc::clone(&self.shared.dump_usage);
+        let is_ahead = |other, used_at| other < backup && is_recent(used_at, now);
         // In every slot, because a second backup must not leave dumps in the slots that the first has finished.
-        let has_backup =
-            kind == DbKind::Sharded && is_recent(UnixMillis(usage.continued_at.load(Relaxed)), now);
-        if has_backup || self.metadata.dump().is_some_and(|it| is_recent(it.used_at(), now)) {
+        let has_backup = kind == DbKind::Sharded
+            && is_ahead(usage.backup.load(Relaxed), UnixMillis(usage.continued_at.load(Relaxed)));
+        if has_backup || self.metadata.dump().is_some_and(|it| is_ahead(it.backup, it.used_at())) {
             return Err(DumpError::Busy);
         }
         self.stop_dump();
@@ -211,11 +220,16 @@ impl Entries<'_> {
             return Ok(0);
         }
         usage.hold_bytes.store(bytes_max / 2, Relaxed);
+        if kind == DbKind::Sharded {
+            usage.backup.store(backup, Relaxed);
+            usage.continued_at.store(now.0, Relaxed);
+        }
         let token = self.random(now).max(1);
         self.metadata.set_dump(Box::new(SlotDump {
             kind,
+            backup,
             began_at: now,
-            continued_at: UnixMillis(0),
+            continued_at: now,
             token,
             cursor: 0,
             changed: BTreeSet::new(),

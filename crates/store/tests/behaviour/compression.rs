@@ -240,7 +240,7 @@ fn exports_dumps_and_defragmentation_keep_the_plain_bytes() {
     assert_eq!(exported(entries), plain);
     let mut dumped = crate::Contents::new();
     let mut decoder = DumpDecoder::default();
-    let mut token = entries.begin_dump(NOW, DbKind::Sharded, u64::MAX).ok();
+    let mut token = entries.begin_dump(NOW, DbKind::Sharded, 1, u64::MAX).ok();
     while let Some(previous) = token {
         let mut chunk = Vec::new();
         token = Some(entries.dump_chunk(NOW, DbKind::Sharded, previous, &mut chunk).unwrap())

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder, EvictionRule, Evictor,
-    ExportProgress, Keyspace, MemoryValueStore, ResidentKeys, SpillArea, SpilledEntries,
-    SpilledValue, StoredValue, UnixMillis, ValueStore,
+    CommitAttempt, Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder,
+    EvictionRule, Evictor, ExportProgress, KeyLock, Keyspace, LedgerRecord, MemoryValueStore,
+    ResidentKeys, SpillArea, SpilledEntries, SpilledValue, StoredValue, TransactionId, UnixMillis,
+    ValueStore,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, slot};
@@ -121,6 +122,30 @@ fn an_unreadable_value_is_an_error_that_names_its_key() {
 }
 
 #[test]
+fn an_intent_removes_a_key_whose_value_is_unreadable_and_applies_its_other_effects() {
+    let node = Spilling::new(u64::MAX);
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    (0..20).for_each(|field| set_field(entries, 0, &[field; 10]));
+    entries.begin_trial();
+    for (number, field) in [(0, b"a"), (1, b"b"), (0, b"c")] {
+        set_field(entries, number, field);
+    }
+    let effects = entries.end_trial(DAWN);
+    // A replica may have spilled the value before it got the intent.
+    node.spill(entries);
+    node.store.remove(&[entries.spilled(db(0), &key(0)).unwrap().id()]).unwrap();
+    let id = TransactionId { origin: 1, number: 1 };
+    let attempt = CommitAttempt { id, topology: 1, arrival: 1, anchor: slot(), patience_ms: 1 };
+    let locks = [KeyLock::new(None, true)].into();
+    let payload = Vec::new();
+    entries.open_ledger_record(LedgerRecord { attempt, is_slow: false, locks, payload, effects });
+    assert!(entries.apply_intent(id, DAWN).is_some());
+    let exists = |number| entries.peek(DAWN, db(0), &key(number)).is_some();
+    assert_eq!([0, 1].map(exists), [false, true]);
+}
+
+#[test]
 fn a_hash_keeps_its_order_and_one_with_field_deadlines_stays_in_memory() {
     let node = Spilling::new(u64::MAX);
     let mut guard = node.keyspace.lock(slot());
@@ -230,7 +255,7 @@ fn a_dump_shows_the_spilled_values_of_its_first_moment() {
     node.spill(entries);
     let mut decoder = DumpDecoder::default();
     let mut dumped = Vec::new();
-    let mut token = entries.begin_dump(DAWN, DbKind::Sharded, u64::MAX).unwrap();
+    let mut token = entries.begin_dump(DAWN, DbKind::Sharded, 1, u64::MAX).unwrap();
     for round in 0.. {
         let _pins: Vec<_> = entries.spilled_for_dump(token).iter().map(SpilledValue::pin).collect();
         let mut chunk = Vec::new();

@@ -76,7 +76,7 @@ fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpError> {
 
 /// Begins a dump, and reads its first chunk.
 fn begin(entries: &mut Entries<'_>) -> u64 {
-    let token = entries.begin_dump(NOW, DbKind::Unsharded, 300_000).unwrap();
+    let token = entries.begin_dump(NOW, DbKind::Unsharded, 1, 300_000).unwrap();
     chunk(entries, token).unwrap()
 }
 
@@ -87,7 +87,7 @@ fn a_dump_has_each_entry_once_and_as_it_was_at_the_beginning() {
             let expected = content(entries);
             let mut dumped = Content::new();
             let mut decoder = DumpDecoder::default();
-            let mut token = entries.begin_dump(NOW, DB.kind(), u64::MAX).unwrap();
+            let mut token = entries.begin_dump(NOW, DB.kind(), 1, u64::MAX).unwrap();
             for round in 0.. {
                 let mut out = Vec::new();
                 token = entries.dump_chunk(NOW, DB.kind(), token, &mut out).unwrap();
@@ -125,7 +125,7 @@ fn a_dump_that_cannot_be_complete_is_aborted() {
     let causes: [fn(&mut Entries<'_>, u64); 6] = [
         |entries, token| _ = chunk(entries, token),
         |entries, _| {
-            _ = entries.begin_dump(UnixMillis(NOW.0 + ACTIVE_MS), DbKind::Unsharded, 300_000)
+            _ = entries.begin_dump(UnixMillis(NOW.0 + ACTIVE_MS), DbKind::Unsharded, 2, 300_000)
         },
         |entries, _| entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX + 1)),
         |entries, _| (0..KEYS).for_each(|number| write(entries, number * 16 + 15)),
@@ -184,15 +184,16 @@ fn a_backup_that_falls_behind_holds_the_writers_and_learns_which_slot_to_read() 
             guard.entries().put(NOW, db, format!("{tag}{key}").as_bytes(), &[0; 1000], None)
         });
     };
-    let begin = |slot, now| keyspace.lock(slot).entries().begin_dump(now, kind, 1_000_000);
+    let begin =
+        |slot, backup| keyspace.lock(slot).entries().begin_dump(NOW, kind, backup, 1_000_000);
     let read = |slot, token| {
         keyspace.lock(slot).entries().dump_chunk(NOW, kind, token, &mut Vec::new()).unwrap()
     };
     fill(quiet, "{a}");
     fill(busy, "{b}");
-    let [mut first, mut second] = [quiet, busy].map(|slot| begin(slot, NOW).unwrap());
+    let [mut first, mut second] = [quiet, busy].map(|slot| begin(slot, 1).unwrap());
     first = read(quiet, first);
-    assert_eq!(begin(Slot::FIRST, NOW), Err(DumpError::Busy));
+    assert_eq!(begin(Slot::FIRST, 2), Err(DumpError::Busy));
     assert!(!keyspace.holds_writes_for_backup(NOW));
 
     fill(busy, "{b}");
@@ -209,5 +210,20 @@ fn a_backup_that_falls_behind_holds_the_writers_and_learns_which_slot_to_read() 
     while first != 0 {
         first = read(quiet, first);
     }
-    assert_eq!(begin(Slot::FIRST, NOW), Ok(0), "the next backup need not wait");
+    assert_eq!(begin(Slot::FIRST, 2), Ok(0), "the next backup need not wait");
+}
+
+#[test]
+fn the_older_of_two_backups_keeps_its_dumps_before_it_has_read_any() {
+    for db in [Db::default(), DB] {
+        let keyspace = Keyspace::new(1, |_| ());
+        let mut guard = keyspace.lock(db.slot_of(b"key"));
+        let entries = &mut guard.entries();
+        entries.put(NOW, db, b"key", b"value", None);
+        let mut begin = |backup| entries.begin_dump(NOW, db.kind(), backup, u64::MAX);
+        let [younger, repeated, older] = [2, 1, 1].map(|backup| begin(backup).unwrap());
+        assert_eq!(begin(2), Err(DumpError::Busy));
+        let read = |token| entries.dump_chunk(NOW, db.kind(), token, &mut Vec::new()).is_ok();
+        assert_eq!([younger, repeated, older].map(read), [false, false, true]);
+    }
 }
