@@ -9,7 +9,7 @@ use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
 use super::call::{Call, NotRun, changes_only_watchers, needs_commit};
-use super::key_locks::{self, LockRefusal};
+use super::key_locks;
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
 use super::recall;
@@ -138,7 +138,7 @@ pub(super) fn admit<'n, T>(
         &mut many[..]
     };
     if call.step.is_some() || guards.iter().any(SlotLock::has_ledger) {
-        check_key_locks(invocation, call, guards)?;
+        key_locks::check(invocation, call, guards).map_err(|it| counted(node, it))?;
     }
     if node.slots.read_leases.is_used() && recall::recall_for(node, call, slots) {
         return Err(counted(node, stalled(Stall::LeaseRecall)));
@@ -151,25 +151,6 @@ pub(super) fn admit<'n, T>(
     let result = work(&mut locked);
     locked.defer_work(call);
     Ok(result)
-}
-
-/// Checks the key locks of a command's slots, and keeps the locks that PREPARE is going to take.
-#[inline(never)]
-fn check_key_locks(
-    invocation: &mut Invocation<'_>,
-    call: &Call<'_>,
-    guards: &mut [SlotLock<'_>],
-) -> Result<(), Refusal> {
-    let locks = key_locks::check(invocation.node, call, invocation.is_readmitted, guards).map_err(
-        |refusal| match refusal {
-            LockRefusal::NotRun(reason) => counted(invocation.node, Refusal::NotRun(reason)),
-            LockRefusal::Step(refusal) => Refusal::Step(refusal),
-        },
-    )?;
-    if let Some(Step::Prepare { .. }) = call.step {
-        invocation.deferred.get_or_insert_default().locks = locks;
-    }
-    Ok(())
 }
 
 /// Returns whether a command may copy large values into its reply, and the node has no room for that. Commands that return many

@@ -207,12 +207,19 @@ impl<'n> Invocation<'n> {
 
     /// Returns why a command has stopped at the cost that it has declared.
     #[cold]
-    fn interruption(&self, call: &Call<'_>) -> NotRun {
+    fn interruption(&mut self, call: &Call<'_>) -> NotRun {
         let misses_values = self.deferred.as_ref().is_some_and(|it| !it.missing_values.is_empty());
         match self.lacks_reply_room && !misses_values {
             true => NotRun::Stalled(wait_for_reply_room(self.node, call)),
-            false => NotRun::NeedsOffload,
+            false => self.needs_offload(),
         }
+    }
+
+    /// Stops a slow request. It has not run, so it keeps its places in the queues for key locks until its second admission.
+    #[cold]
+    pub(super) fn needs_offload(&mut self) -> NotRun {
+        self.deferred.iter_mut().for_each(|it| it.queue_place = None);
+        NotRun::NeedsOffload
     }
 
     #[inline(always)]

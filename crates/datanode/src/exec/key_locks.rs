@@ -1,24 +1,22 @@
 //! The part of admission that concerns transactions across slots: makes commands and steps wait for the keys that intents have locked.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::transaction::{AnchorView, LockRequester, LockRival, LockVerdict};
 use annulet_commands::{CommandTable, Flags, UNWATCH_KEYS, visit_keys};
 use annulet_net::clock;
-use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks, WaiterKind};
+use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
 use tokio::sync::watch;
 
+use super::admission::Refusal;
 use super::call::{Call, NotRun};
+use super::invocation::Invocation;
 use super::step::{FinishAction, Step, StepRefusal, arrival_at};
 use crate::node::Node;
 use crate::state::slots::SlotLock;
 use crate::state::stall::Stall;
 use crate::util::notify;
-
-/// Why the key locks or the anchor do not admit a call.
-pub(super) enum LockRefusal {
-    NotRun(NotRun),
-    Step(StepRefusal),
-}
 
 /// AWAIT looks at its keys at least this often, in milliseconds. That renews its places before they are swept, and notices a new owner.
 const RENEWAL_MS: u64 = 80;
@@ -59,26 +57,26 @@ impl Wakeups {
     }
 }
 
-/// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it has to wait. Returns the locks that
-/// it needs in each slot.
+/// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it has to wait. Otherwise the invocation
+/// gets the locks that PREPARE takes, and the place that the call [leaves](leave_queues) when it has run.
 #[inline(never)]
 pub(super) fn check(
-    node: &Node,
+    invocation: &mut Invocation<'_>,
     call: &Call<'_>,
-    is_readmitted: bool,
     guards: &mut [SlotLock<'_>],
-) -> Result<Vec<KeyLocks>, LockRefusal> {
+) -> Result<(), Refusal> {
+    let node = invocation.node;
     let (requester, arrival) = match call.step {
         Some(Step::Finish { action: FinishAction::Ask, attempt, .. })
             if !anchor_view(node, attempt).may_answer() =>
         {
-            return Err(LockRefusal::NotRun(NotRun::NotOwner));
+            return Err(Refusal::NotRun(NotRun::NotOwner));
         }
-        Some(Step::Finish { .. }) => return Ok(Vec::new()),
+        Some(Step::Finish { .. }) => return Ok(()),
         Some(Step::Decide { attempt, .. })
             if !anchor_view(node, attempt).may_decide() && !mutant::is(Mutant::M101) =>
         {
-            return Err(LockRefusal::Step(StepRefusal::Denied));
+            return Err(Refusal::Step(StepRefusal::Denied));
         }
         Some(Step::Prepare { attempt, .. } | Step::Decide { attempt, .. }) => {
             (LockRequester::Holder, attempt.arrival)
@@ -89,16 +87,11 @@ pub(super) fn check(
         }
     };
     let is_command = requester == LockRequester::Command;
-    let kind = match (is_command, is_readmitted) {
-        (false, _) => WaiterKind::Step,
-        (true, false) => WaiterKind::Command,
-        (true, true) => WaiterKind::Readmitted,
-    };
     let takes_locks = matches!(call.step, Some(Step::Prepare { .. }));
     if !takes_locks && !guards.iter().any(SlotLock::has_ledger)
         || is_command && mutant::is(Mutant::M100)
     {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let locks = needed_locks(call, guards);
     // DECIDE keeps no key for any time, so it starves nobody. If it gave way, the queue of a hot anchor would never end.
@@ -112,30 +105,44 @@ pub(super) fn check(
     for (guard, locks) in guards.iter().zip(&locks).filter(|(it, _)| it.has_ledger()) {
         match verdict(guard, locks) {
             LockVerdict::Proceed => {}
-            LockVerdict::Die => return Err(LockRefusal::Step(StepRefusal::Conflict(guard.slot()))),
+            LockVerdict::Die => return Err(Refusal::Step(StepRefusal::Conflict(guard.slot()))),
             LockVerdict::Wait => must_wait = true,
         }
     }
+    // A command has no lasting arrival, so the commands that need the same locks share a place.
+    let place = || match is_command {
+        true => BuildHasherDefault::<DefaultHasher>::new().hash_one(&locks),
+        false => arrival,
+    };
     if must_wait {
+        let id = place();
         // Under the slots' locks, which the end of an intent takes too. So that end sees this place, and wakes the request. A step has a
         // place in all its slots, or small transactions could overtake a large one for ever.
         for (guard, locks) in
             guards.iter_mut().zip(&locks).filter(|(it, _)| !is_command || it.has_ledger())
         {
-            guard.entries().join_queue(arrival, kind, locks);
+            guard.entries().join_queue(id, arrival, locks);
         }
-        return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
+        return Err(Refusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
     }
-    // A step keeps its places until it has run or is released, because it may have to be admitted again.
-    if is_command {
-        for (guard, locks) in guards.iter_mut().zip(&locks).filter(|(it, _)| it.has_ledger()) {
-            let mut entries = guard.entries();
-            if entries.leave_queue(arrival, kind, locks) {
-                wake_queue(node, &entries);
-            }
+    // AWAIT keeps its places for the next attempt of its transaction.
+    if requester != LockRequester::Waiter && guards.iter_mut().any(|it| it.entries().has_queue()) {
+        invocation.deferred.get_or_insert_default().queue_place = Some(place());
+    }
+    if takes_locks {
+        invocation.deferred.get_or_insert_default().locks = locks;
+    }
+    Ok(())
+}
+
+/// Ends the places of a request that has run.
+#[cold]
+pub(super) fn leave_queues(node: &Node, id: u64, guards: &mut [SlotLock<'_>]) {
+    for mut entries in guards.iter_mut().filter(|it| it.has_ledger()).map(SlotLock::entries) {
+        if entries.leave_queue(id) {
+            wake_queue(node, &entries);
         }
     }
-    Ok(locks)
 }
 
 /// Wakes the requests that may go on, after an intent or a place in the queue of a slot has ended.

@@ -10,6 +10,7 @@ use bytes::BytesMut;
 
 use super::call::{Call, NotRun, Slots, is_null, outcome_unknown};
 use super::invocation::Invocation;
+use super::key_locks;
 use crate::durability::dedup::PriorOutcome;
 use crate::gated::PUBLISHED_LATER;
 use crate::state::buffer_budget::BufferClass;
@@ -197,6 +198,9 @@ impl<'n> LockedSlots<'_, 'n> {
             // A client may count or list the keys as soon as it has read one of the slots, or has got a message.
             self.guards.iter_mut().for_each(SlotGuard::publish_counts);
             self.invocation.publish_messages(self.guards);
+            if let Some(id) = self.invocation.deferred.as_ref().and_then(|it| it.queue_place) {
+                key_locks::leave_queues(self.invocation.node, id, self.guards);
+            }
         }
     }
 

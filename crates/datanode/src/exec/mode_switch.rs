@@ -8,7 +8,7 @@ use annulet_commands::{PartialResult, Run, resolve};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Version};
 use annulet_ring::{Slot, SlotSet};
-use annulet_store::{Db, SpilledValue, UnixMillis, WaiterKind, split_effects};
+use annulet_store::{Db, SpilledValue, UnixMillis, split_effects};
 
 use super::admission::admit;
 use super::call::{Call, RequestHead};
@@ -142,7 +142,7 @@ pub(crate) async fn prepare_switch(
             if !old.is_unsharded()
                 && entries.ledger_records().iter().any(|it| it.attempt.anchor != slot)
             {
-                entries.join_queue(0, WaiterKind::Command, &[]);
+                entries.join_queue(0, 0, &[]);
                 return false;
             }
             // A closed database gets no new read leases, because a grant needs admission.

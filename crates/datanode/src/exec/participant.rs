@@ -6,7 +6,7 @@ use annulet_commands::{CommandTable, Context, Outcome, Trial, visit_keys};
 use annulet_resp::Error;
 use annulet_resp::Reply;
 use annulet_store::varint::{ByteReader, put_bytes};
-use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord, WaiterKind};
+use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
 
 use super::call::{Call, is_null};
 use super::invocation::Invocation;
@@ -57,7 +57,6 @@ pub(super) fn run(
             if !is_aborted(reply) {
                 store_intents(invocation, context, *attempt, trial);
             }
-            leave_queues(invocation.node, attempt, context);
         }
         Step::Decide { attempt, participants, .. } => {
             supervisor::run(invocation, call, context, reply, None)?;
@@ -74,22 +73,12 @@ pub(super) fn run(
                     effects: Vec::new(),
                 });
             }
-            leave_queues(invocation.node, attempt, context);
         }
         Step::Finish { action, attempt, .. } => {
             finish(invocation, *action, attempt, context, reply)?
         }
     }
     Ok(())
-}
-
-/// Gives up the places of an attempt whose step has run.
-fn leave_queues(node: &Node, attempt: &CommitAttempt, context: &mut Context<'_>) {
-    for entries in context.slots() {
-        if entries.leave_queue(attempt.arrival, WaiterKind::Step, &[]) {
-            wake_queue(node, entries);
-        }
-    }
 }
 
 /// Returns whether a key of a read may have changed since this node's tick reached `since`.
@@ -159,7 +148,7 @@ fn finish(
             for entries in context.slots() {
                 entries.close_ledger_record(attempt.id);
                 // The place may be that of a step of the next attempt. That step has to take a new one, or nothing would wake it.
-                if entries.leave_queue(attempt.arrival, WaiterKind::Step, &[]) {
+                if entries.leave_queue(attempt.arrival) {
                     node.slots.transactions.turn(attempt.arrival).send_modify(|_| ());
                     node.slots.wake_waiting();
                 }

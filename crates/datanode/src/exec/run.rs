@@ -81,7 +81,7 @@ pub(super) fn run_any(
     let is_slow = call.spec.is_slow_with(call.args);
     let admitted = admit(invocation, call, slots, |locked| {
         if is_slow {
-            Err(NotRun::NeedsOffload)
+            Err(locked.invocation.needs_offload())
         } else if call.spec.reads_whole_values() && locked.has_large_value(call) {
             Ok(Some(locked.snapshot(call)))
         } else {

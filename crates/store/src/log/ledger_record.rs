@@ -40,7 +40,7 @@ pub struct CommitAttempt {
 /// A shared or an exclusive lock on one key of the sharded databases, or on all keys of a slot.
 ///
 /// It names its key by a hash that is the same in every release. Two keys with the same hash only share their lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyLock(u64);
 
 /// The locks of one request in one slot, in ascending order.

@@ -18,6 +18,10 @@ use crate::log::{Effect, KeyLock, KeyLocks, LedgerRecord, TransactionId};
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::{Entries, SlotGuard};
 
+/// Only this many of the oldest requests are told that they are [next](Entries::next_in_queue), because each is compared with all
+/// before it. The others move up, or find out when they renew their places.
+const WOKEN_MAX: usize = 32;
+
 /// The ledger of one slot. A slot has one only while it is not empty.
 #[derive(Default)]
 pub(crate) struct Ledger {
@@ -26,22 +30,11 @@ pub(crate) struct Ledger {
     queue: Vec<QueuePlace>,
 }
 
-/// What kind of request waits for locked keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WaiterKind {
-    /// A step of a transaction. Its arrival identifies its place.
-    Step,
-    /// A plain command. Such commands share one place for the same keys.
-    Command,
-    /// A command at its second admission, which a slow command needs. Its next first admission does not end its place, because a
-    /// transaction could otherwise lock the keys between the two each time.
-    Readmitted,
-}
-
 /// A request that waits for locked keys.
 struct QueuePlace {
+    /// Stays the same each time that the request is tried.
+    id: u64,
     arrival: u64,
-    kind: WaiterKind,
     locks: KeyLocks,
     /// Whether the request has been tried since the last [sweep](Entries::sweep_queue).
     is_renewed: bool,
@@ -194,19 +187,15 @@ impl Entries<'_> {
         }
     }
 
-    /// Gives a request a place in the queue, or renews its place.
-    pub fn join_queue(&mut self, arrival: u64, kind: WaiterKind, locks: &[KeyLock]) {
+    /// Gives a request a place in the queue, or renews its place, which then keeps its first arrival.
+    pub fn join_queue(&mut self, id: u64, arrival: u64, locks: &[KeyLock]) {
         let queue = &mut self.ledger_or_new().queue;
-        let next = queue.partition_point(|it| it.arrival < arrival);
-        // The place of a command keeps its first arrival.
-        let first = if kind == WaiterKind::Step { next } else { 0 };
-        match queue[first..].iter_mut().find(|it| it.belongs_to(arrival, kind, locks)) {
-            Some(place) => {
-                place.is_renewed = true;
-                place.kind = place.kind.max(kind);
+        match queue.iter_mut().find(|it| it.id == id) {
+            Some(place) => place.is_renewed = true,
+            None => {
+                let place = QueuePlace { id, arrival, locks: locks.into(), is_renewed: true };
+                queue.insert(queue.partition_point(|it| it.arrival < arrival), place);
             }
-            None => queue
-                .insert(next, QueuePlace { arrival, kind, locks: locks.into(), is_renewed: true }),
         }
     }
 
@@ -221,13 +210,13 @@ impl Entries<'_> {
                     .chain(older)
                     .any(|it| conflict(&place.locks, it))
             };
-            queue.iter().enumerate().filter(is_next).map(|(_, place)| place.arrival)
+            queue.iter().enumerate().take(WOKEN_MAX).filter(is_next).map(|(_, place)| place.arrival)
         })
     }
 
-    /// Removes the place of a request. Returns whether it had one. `locks` matter only for a command.
-    pub fn leave_queue(&mut self, arrival: u64, kind: WaiterKind, locks: &[KeyLock]) -> bool {
-        self.retain_places(|it| it.kind > kind || !it.belongs_to(arrival, kind, locks))
+    /// Removes the place of a request. Returns whether it had one.
+    pub fn leave_queue(&mut self, id: u64) -> bool {
+        self.retain_places(|it| it.id != id)
     }
 
     /// Removes the places that were not renewed since the previous call. Returns whether the queue had any place.
@@ -262,16 +251,6 @@ impl Entries<'_> {
     fn drop_ledger_if_empty(&mut self) {
         if self.metadata.ledger().is_some_and(|it| it.records.is_empty() && it.queue.is_empty()) {
             self.clear_ledger();
-        }
-    }
-}
-
-impl QueuePlace {
-    fn belongs_to(&self, arrival: u64, kind: WaiterKind, locks: &[KeyLock]) -> bool {
-        match (self.kind, kind) {
-            (WaiterKind::Step, WaiterKind::Step) => self.arrival == arrival,
-            (WaiterKind::Step, _) | (_, WaiterKind::Step) => false,
-            _ => self.locks[..] == *locks,
         }
     }
 }

@@ -22,6 +22,14 @@ fn exec_until(client: &mut Connection, sender: Node, receiver: Node, word: &str)
     trap.wait()
 }
 
+/// Sends EXEC, and holds DECIDE on its way to an anchor on another node.
+fn exec_until_decide(client: &mut Connection, entry: Node, anchor: Node) -> HeldFrame {
+    // The first frame asks whether the anchor runs.
+    let trap = Trap::set_after(1, entry, anchor, "FWD");
+    client.send("EXEC");
+    trap.wait()
+}
+
 #[test]
 fn a_command_waits_for_the_rest_of_a_transaction() {
     let [entry, owner] = cluster::start();
@@ -82,10 +90,7 @@ fn a_client_learns_that_an_intent_was_lost_before_the_decision() {
     let [entry, anchor, owner] = cluster::with().setting("forward_timeout_ms", "20000").start();
     let [a, b] = &[anchor, owner].map(Node::key);
     let mut client = queue_increments(entry, &[a, b]);
-    // The first frame asks whether the anchor runs.
-    let trap = Trap::set_after(1, entry, anchor, "FWD");
-    client.send("EXEC");
-    let decide = trap.wait();
+    let decide = exec_until_decide(&mut client, entry, anchor);
     owner.kill();
     owner.start();
     wait_until("the slot is served again", || entry.call(["GET", b]).error_code().is_none());
@@ -125,10 +130,7 @@ fn counts_after_a_late_decision() -> Reply {
     let [entry, anchor, owner] = cluster::with().setting("forward_timeout_ms", "20000").start();
     let [a, b] = &[anchor, owner].map(Node::key);
     let mut client = queue_increments(entry, &[a, b]);
-    // The first frame asks whether the anchor runs.
-    let trap = Trap::set_after(1, entry, anchor, "FWD");
-    client.send("EXEC");
-    let decide = trap.wait();
+    let decide = exec_until_decide(&mut client, entry, anchor);
     owner.call(["GET", b]).is(NIL);
     decide.release();
     client.read().is([1, 1]);

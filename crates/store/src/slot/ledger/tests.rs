@@ -5,7 +5,7 @@ use annulet_ring::Slot;
 use crate::value::{ByteStrings, List, ListEdit};
 use crate::{
     CommitAttempt, Db, Effect, Entries, KeyLock, Keyspace, LedgerRecord, TransactionId, UnixMillis,
-    WaiterKind, WatchToken,
+    WatchToken,
 };
 
 const NOW: UnixMillis = UnixMillis(1_000_000);
@@ -90,7 +90,7 @@ fn locks_conflict_by_key_and_by_mode() {
     let keyspace = Keyspace::new(1, |_| ());
     let mut guard = keyspace.lock(slot());
     prepare(&mut guard.entries());
-    guard.entries().join_queue(9, WaiterKind::Step, &[KeyLock::new(Some(OTHER), false)]);
+    guard.entries().join_queue(1, 9, &[KeyLock::new(Some(OTHER), false)]);
     let rivals =
         |key, is_exclusive| Vec::from_iter(guard.rivals(&[KeyLock::new(key, is_exclusive)]));
     assert_eq!(rivals(Some(KEY), false), [(4, true)]);
@@ -105,17 +105,16 @@ fn locks_conflict_by_key_and_by_mode() {
 }
 
 #[test]
-fn a_slow_command_keeps_its_place_until_its_second_admission() {
+fn a_request_that_is_tried_again_keeps_its_first_arrival() {
     let keyspace = Keyspace::new(1, |_| ());
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
     let locks = [KeyLock::new(Some(KEY), true)];
-    entries.join_queue(9, WaiterKind::Step, &locks);
-    entries.join_queue(5, WaiterKind::Readmitted, &locks);
-    entries.join_queue(12, WaiterKind::Command, &locks);
-    assert!(!entries.leave_queue(13, WaiterKind::Command, &locks));
+    entries.join_queue(1, 9, &locks);
+    entries.join_queue(2, 5, &locks);
+    entries.join_queue(2, 12, &locks);
     assert_eq!(Vec::from_iter(entries.next_in_queue()), [5]);
-    assert!(entries.leave_queue(14, WaiterKind::Readmitted, &locks));
+    assert!(entries.leave_queue(2) && !entries.leave_queue(2));
     assert_eq!(Vec::from_iter(entries.next_in_queue()), [9]);
 }
 
