@@ -57,7 +57,6 @@ pub use expiry::ExpiryProgress;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
 pub use key_counters::{ServedCounts, SlotOwnership};
-
 pub use sampling::{KeyEvent, KeySampler, KeyState, KeyUse, SAMPLED_KEY_BYTES_MAX};
 pub use scan::{ScanRun, ScanStep};
 pub use spill::{EffectInputs, SpilledEntries};

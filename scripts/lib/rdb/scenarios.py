@@ -417,7 +417,7 @@ def consistent_backup(setup):
         process, thief = setup.start("backup", "stolen.rdb", "--db", 1), setup.connect(1)
         retries = thief.info("errorstats").get("errorstat_TRYAGAIN")
         while thief.info("errorstats").get("errorstat_TRYAGAIN") == retries and not process.has_exited():
-            thief.query("DUMPSLOT", "any", 0)
+            thief.query("DUMPSLOT", "any", "@0")
         ended(process)
         retries = thief.info("errorstats").get("errorstat_TRYAGAIN")
     for name, db in [("stolen.rdb", 1)] + [(f"{number}.rdb", db) for number in range(rounds) for db in [0, 1]]:

@@ -26,11 +26,13 @@ use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, in
 
 /// The number of slots whose next chunks are requested together.
 const PIPELINE_SLOTS: usize = 32;
-/// How often the dumps may fail while the topology stays the same and no other backup runs.
+/// How often the dumps may fail while the topology stays the same.
 const ATTEMPTS_MAX: u32 = 8;
 /// The pause before the second attempt, in milliseconds. It doubles with each further one.
 const FIRST_PAUSE_MS: u64 = 250;
 const PAUSE_MS_MAX: u64 = 2500;
+/// How often a backup that waits for an older one asks whether it has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
     let stop = StopRequest::listen("run the backup again")?;
@@ -84,6 +86,8 @@ struct OpenDump<'a> {
 enum AttemptError {
     /// A node has answered with this error.
     Refused(ServerError),
+    /// An older backup runs, and has kept these requests from beginning their dumps.
+    Busy(Vec<all_slots::Words>),
     Fatal(CliError),
 }
 
@@ -109,6 +113,10 @@ fn parse_reply(reply: &Value) -> Result<DumpReply<'_>, AttemptError> {
         (Value::Error(error), _) => Err(AttemptError::Refused(error.clone())),
         _ => Err(malformed().into()),
     }
+}
+
+fn is_busy(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if error.message.starts_with("Another backup"))
 }
 
 fn malformed() -> CliError {
@@ -204,13 +212,21 @@ impl BackupFile {
                 Ok(()) => return Ok(()),
                 Err(AttemptError::Fatal(error)) => return Err(error),
                 Err(AttemptError::Refused(error)) => error,
+                // The transaction makes all clients wait, so it is not repeated before it can succeed.
+                Err(AttemptError::Busy(requests)) => {
+                    progress.reporter.print("Waiting until another backup has ended.");
+                    while target.pipeline(&requests).await?.iter().any(is_busy) {
+                        progress.stop.check()?;
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
+                    continue;
+                }
             };
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             pause_ms = PAUSE_MS_MAX.min(2 * pause_ms);
             let before = std::mem::replace(&mut version, topology_version(target).await?);
-            // A migration and another backup end by themselves.
-            attempts +=
-                u32::from(before == version && !error.message.starts_with("Another backup"));
+            // A migration ends by itself.
+            attempts += u32::from(before == version);
             if attempts == ATTEMPTS_MAX || ["ERR", "NOPERM"].contains(&&*error.code) {
                 return Err(CliError::Failed(
                     match error.message.starts_with("The dump has ended") {
@@ -244,6 +260,11 @@ impl BackupFile {
             Value::Error(error) => return Err(AttemptError::Refused(error)),
             _ => return Err(malformed().into()),
         };
+        if begun.iter().any(is_busy) {
+            let refused = begin.into_iter().zip(&begun).filter(|(_, reply)| is_busy(reply));
+            let requests = refused.map(|(request, _)| request).take(PIPELINE_SLOTS);
+            return Err(AttemptError::Busy(requests.collect()));
+        }
         let mut open = VecDeque::new();
         for (key, reply) in keys.iter().zip(&begun) {
             let cursor = parse_reply(reply)?.cursor.to_vec();

@@ -4,7 +4,7 @@ use annulet_client::Value;
 use annulet_ring::{SLOT_COUNT, Slot};
 
 /// The words of a request.
-type Words = Vec<Vec<u8>>;
+pub(crate) type Words = Vec<Vec<u8>>;
 
 /// Returns a key of each slot. Their order spreads over the nodes.
 pub(crate) fn keys() -> Vec<Vec<u8>> {

@@ -200,7 +200,8 @@ fn contend(cluster: &Cluster) -> Vec<BackgroundTask<()>> {
             for first in (usize::from(port)..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 let names = Vec::from_iter((first..first + 10).map(|it| account(it % 30)));
                 let pairs = names.iter().flat_map(|name| [name.as_str(), "1"]);
-                client.call(&Vec::from_iter(["MSET"].into_iter().chain(pairs)));
+                let request = Vec::from_iter(["MSET"].into_iter().chain(pairs));
+                assert_eq!(client.call(&request), Value::ok());
             }
         })
     };

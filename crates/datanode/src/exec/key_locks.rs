@@ -10,7 +10,7 @@ use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
 use tokio::sync::watch;
 
 use super::admission::Refusal;
-use super::call::{Call, NotRun};
+use super::call::{Call, NotRun, needs_commit};
 use super::invocation::Invocation;
 use super::step::{FinishAction, Step, StepRefusal, arrival_at};
 use crate::node::Node;
@@ -115,6 +115,16 @@ pub(super) fn check(
         false => arrival,
     };
     if must_wait {
+        // These go on as transactions. A place that they left behind would keep their own steps waiting.
+        match call.step {
+            Some(Step::Read { since, .. }) if *since != u64::MAX => {
+                return Err(Refusal::Step(StepRefusal::Changed));
+            }
+            None if guards.len() > 1 && needs_commit(call.spec) => {
+                return Err(Refusal::NotRun(NotRun::NotOwner));
+            }
+            _ => {}
+        }
         let id = place();
         // Under the slots' locks, which the end of an intent takes too. So that end sees this place, and wakes the request. A step has a
         // place in all its slots, or small transactions could overtake a large one for ever.
@@ -146,7 +156,7 @@ pub(super) fn leave_queues(node: &Node, id: u64, guards: &mut [SlotLock<'_>]) {
 }
 
 /// Wakes the requests that may go on, after an intent or a place in the queue of a slot has ended.
-pub(super) fn wake_queue(node: &Node, entries: &Entries<'_>) {
+pub(crate) fn wake_queue(node: &Node, entries: &Entries<'_>) {
     if entries.has_queue() {
         node.slots.wake_waiting();
         entries

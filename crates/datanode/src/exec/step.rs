@@ -21,7 +21,8 @@ const REFUSAL_CODE: &str = "STEP";
 /// What a command does as a part of a request with keys in several slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Runs a read, unless one of its keys has changed since the owner's tick reached `since`.
+    /// Runs a read, unless one of its keys is locked, or has changed since the owner's tick reached `since`. With the highest
+    /// `since` it checks nothing, and waits for locks like a plain command.
     Read { since: u64, reply_bytes_max: u64 },
     /// Waits until the command could run as PREPARE, and does not run it.
     Await { arrival: u64 },
@@ -44,7 +45,7 @@ pub(crate) enum FinishAction {
 /// Why a step has not run, and has had no effect. It travels as an error reply, which no client gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StepRefusal {
-    /// A key of a read has changed.
+    /// A key of a read has changed, or is locked.
     Changed,
     /// An older request holds or awaits a key in this slot.
     Conflict(Slot),

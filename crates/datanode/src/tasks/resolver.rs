@@ -14,6 +14,7 @@ use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::{CommitAttempt, TransactionId};
 
+use crate::exec::key_locks::wake_queue;
 use crate::exec::step::FinishAction;
 use crate::node::Node;
 use crate::peer::steps::{DECISION_TRUSTED_MS, StepSender};
@@ -104,11 +105,12 @@ async fn examine(
 /// Sweeps the queues, and returns the attempts that have records in this node's slots, each with those slots in ascending order.
 async fn collect(node: &Node) -> BTreeMap<TransactionId, (CommitAttempt, Vec<Slot>)> {
     let mut attempts = BTreeMap::new();
-    let mut has_queue = false;
     let mut time_slice = TimeSlice::new();
     for slot in node.slots.keyspace().slots_with_ledger() {
         if let Some(mut guard) = node.slots.lock(slot) {
-            has_queue |= guard.entries().sweep_queue();
+            guard.entries().sweep_queue();
+            // The commands that still wait renew their places, and a request behind a removed place goes on.
+            wake_queue(node, &guard.entries());
             if guard.companion().serves() {
                 for attempt in guard.entries().ledger_records().iter().map(|it| it.attempt) {
                     attempts.entry(attempt.id).or_insert((attempt, Vec::new())).1.push(slot);
@@ -116,10 +118,6 @@ async fn collect(node: &Node) -> BTreeMap<TransactionId, (CommitAttempt, Vec<Slo
             }
         }
         time_slice.step().await;
-    }
-    if has_queue {
-        // The requests that still wait renew their places.
-        node.slots.wake_waiting();
     }
     attempts
 }

@@ -7,7 +7,7 @@
 //! are idle only if none of them is read. Writers [wait](DumpUsage::holds_writes) for them instead of making them exceed their limit.
 //!
 //! A backup has a number, and a lower number means an older backup. A backup replaces the dumps of younger ones, and waits for older ones.
-//! So the oldest one ends, in whatever order their requests reach the nodes.
+//! So they do not abort each other in turn, in whatever order their requests reach the nodes.
 //!
 //! ```text
 //! chunks = entry...     a chunk ends after any piece
@@ -43,8 +43,10 @@ const SMALL_ENTRY_BYTES_MAX: u64 = 4096;
 const PIECE_BYTES: usize = 32 * 1024;
 /// A dump that has not been continued for this long is dropped, in milliseconds.
 const IDLE_MS_MAX: u64 = 30_000;
-/// A dump counts as being read for this many milliseconds after its beginning, and after each chunk.
+/// A dump counts as being read for this many milliseconds after a chunk.
 const ACTIVE_MS: u64 = 2000;
+/// Younger backups wait for this many milliseconds after a backup has begun or read a dump. Its first transaction may take seconds.
+const CLAIM_MS: u64 = 5000;
 /// A dump of the sharded databases is urgent when it has kept this many bytes.
 const URGENT_BYTES: u64 = 256 * 1024;
 /// The memory of a changed key in the set, besides its bytes.
@@ -66,7 +68,7 @@ pub(crate) struct SlotDump {
     /// The number of its backup.
     backup: u64,
     began_at: UnixMillis,
-    /// When it began, or when its last chunk was read.
+    /// When its last chunk was read. It is 0 before the first.
     continued_at: UnixMillis,
     /// The token that the next call must give. It changes with each chunk, so a repeated call cannot skip one.
     token: u64,
@@ -102,23 +104,30 @@ pub(crate) struct DumpUsage {
     hold_bytes: AtomicU64,
     /// The number of the backup that has last begun a dump of the sharded databases.
     backup: AtomicU64,
-    /// When a dump of the sharded databases was last begun or read, in Unix milliseconds.
+    /// When that backup last began or read a dump, in Unix milliseconds. It is 0 after its last chunk.
+    claimed_at: AtomicU64,
+    /// When a dump of the sharded databases was last read, in Unix milliseconds.
     continued_at: AtomicU64,
     /// The slots whose dumps have become [urgent](URGENT_BYTES), and which the reader has not been told of.
     urgent: Mutex<Vec<Slot>>,
 }
 
 impl DumpUsage {
+    fn note_read(&self, at: UnixMillis) {
+        self.claimed_at.store(at.0, Relaxed);
+        self.continued_at.store(at.0, Relaxed);
+    }
+
     /// Returns whether a backup is reading the sharded databases, and has to catch up before more old values are kept.
     #[inline]
     pub(crate) fn holds_writes(&self, now: UnixMillis) -> bool {
         self.bytes.load(Relaxed) > self.hold_bytes.load(Relaxed)
-            && is_recent(UnixMillis(self.continued_at.load(Relaxed)), now)
+            && is_within(ACTIVE_MS, UnixMillis(self.continued_at.load(Relaxed)), now)
     }
 }
 
-fn is_recent(continued_at: UnixMillis, now: UnixMillis) -> bool {
-    continued_at.0 > 0 && now.0.abs_diff(continued_at.0) < ACTIVE_MS
+fn is_within(limit_ms: u64, at: UnixMillis, now: UnixMillis) -> bool {
+    at.0 > 0 && now.0.abs_diff(at.0) < limit_ms
 }
 
 /// The memory of one dump, as a part of that of all dumps of the keyspace.
@@ -208,11 +217,12 @@ impl Entries<'_> {
         bytes_max: u64,
     ) -> Result<u64, DumpError> {
         let usage = Arc::clone(&self.shared.dump_usage);
-        let is_ahead = |other, used_at| other < backup && is_recent(used_at, now);
+        let is_ahead = |other, used_at| other < backup && is_within(CLAIM_MS, used_at, now);
         // In every slot, because a second backup must not leave dumps in the slots that the first has finished.
         let has_backup = kind == DbKind::Sharded
-            && is_ahead(usage.backup.load(Relaxed), UnixMillis(usage.continued_at.load(Relaxed)));
-        if has_backup || self.metadata.dump().is_some_and(|it| is_ahead(it.backup, it.used_at())) {
+            && is_ahead(usage.backup.load(Relaxed), UnixMillis(usage.claimed_at.load(Relaxed)));
+        let has_dump = |it: &SlotDump| is_ahead(it.backup, it.used_at().max(it.began_at));
+        if has_backup || self.metadata.dump().is_some_and(has_dump) {
             return Err(DumpError::Busy);
         }
         self.stop_dump();
@@ -222,14 +232,14 @@ impl Entries<'_> {
         usage.hold_bytes.store(bytes_max / 2, Relaxed);
         if kind == DbKind::Sharded {
             usage.backup.store(backup, Relaxed);
-            usage.continued_at.store(now.0, Relaxed);
+            usage.claimed_at.store(now.0, Relaxed);
         }
         let token = self.random(now).max(1);
         self.metadata.set_dump(Box::new(SlotDump {
             kind,
             backup,
             began_at: now,
-            continued_at: now,
+            continued_at: UnixMillis(0),
             token,
             cursor: 0,
             changed: BTreeSet::new(),
@@ -261,7 +271,7 @@ impl Entries<'_> {
         if kind == DbKind::Sharded {
             // Each dump holds a reference, and so does the keyspace. The backup is over on this node if the last dump ends here.
             let is_last = Arc::strong_count(&dump.memory.total) == 2;
-            self.shared.dump_usage.continued_at.store(if is_last { 0 } else { now.0 }, Relaxed);
+            self.shared.dump_usage.note_read(if is_last { UnixMillis(0) } else { now });
         }
         let is_within_entry = dump.sent.is_some();
         let end = out.len() + CHUNK_BYTES_MAX;
@@ -301,7 +311,7 @@ impl Entries<'_> {
         let token = self.random(now).max(1);
         (dump.token, dump.continued_at) = (token, now);
         if kind == DbKind::Sharded {
-            self.shared.dump_usage.continued_at.store(now.0, Relaxed);
+            self.shared.dump_usage.note_read(now);
         }
         self.metadata.set_dump(dump);
         Ok(token)

@@ -219,11 +219,9 @@ impl Entries<'_> {
         self.retain_places(|it| it.id != id)
     }
 
-    /// Removes the places that were not renewed since the previous call. Returns whether the queue had any place.
-    pub fn sweep_queue(&mut self) -> bool {
-        let had_places = self.has_queue();
+    /// Removes the places that were not renewed since the previous call.
+    pub fn sweep_queue(&mut self) {
         self.retain_places(|it| std::mem::take(&mut it.is_renewed));
-        had_places
     }
 
     /// Returns whether some request waits for a key of this slot.

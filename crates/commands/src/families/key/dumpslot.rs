@@ -3,7 +3,8 @@
 //! Returns the next cursor, a chunk of the keys that lie in the slot of `key` in all sharded databases, and the slots that should be read
 //! next. If the selected database is unsharded, it returns the keys of that database instead. The cursor 0 only begins the dump, which ends
 //! when the cursor is 0 again. The chunks together show the moment of the first call, and a transaction can begin many dumps at one moment.
-//! The cursor `@number` is like 0, and gives the backup a number. While a backup with a lower number is being read, no dump begins.
+//! The cursor `@number` is like 0, and gives the backup a number. While a backup with a lower number runs, no dump begins.
+//! The cursor 0 has the highest number.
 //! The cursor `WAIT` only waits for the transactions that have locked keys in the slot.
 //! `annulet backup` decodes the chunks; their format may change with annulet's version.
 //!
@@ -65,7 +66,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let bytes_max = DUMP_LIMIT_BYTES_MIN
             .max(cx.maxmemory() / MAXMEMORY_SHARE)
             .min(cx.temporary_bytes_max());
-        cx.slot_of(key).begin_dump(now, kind, cursor, bytes_max)
+        cx.slot_of(key).begin_dump(now, kind, backup.map_or(u64::MAX, |_| cursor), bytes_max)
     } else {
         if cx.nested().is_ok() {
             return Err(Error::other("ERR a transaction can only begin a dump"));

@@ -115,7 +115,7 @@ pub(crate) struct RoutingState {
     pub(crate) has_queued_pop: Cell<bool>,
     /// Set when a queued command times out, until the next command leaves the backlog.
     pub(crate) has_timed_out: Cell<bool>,
-    /// This many commands have to leave the backlog before a pipeline runs as a transaction again.
+    /// This many commands have to run one by one before a pipeline runs as a transaction again.
     pub(crate) backoff_left: Cell<u16>,
     /// What the next failed transaction adds to `backoff_left`, besides its own commands.
     /// It grows while the transactions of pipelines keep failing.

@@ -166,9 +166,13 @@ pub(super) async fn run(
                 restarts += 1;
                 let gives_up =
                     caller == CommitCaller::Batch && restarts * COMMANDS_PER_RESTART > split.keys();
-                transaction
-                    .wait_for(keys, reason.or(gives_up.then_some(WaitReason::Overloaded)))
-                    .await?;
+                let is_queued = reason.is_none();
+                let reason = reason.or(gives_up.then_some(WaitReason::Overloaded));
+                transaction.wait_for(keys, reason).await?;
+                // A queue that moves is progress. An owner that answers only AWAIT is none.
+                if is_queued {
+                    transaction.retry.renew();
+                }
             }
             Some(Obstacle::TooLarge(bytes)) => {
                 if let CommitCaller::Client(index) = caller {
@@ -304,7 +308,6 @@ impl Transaction<'_, '_> {
         let mut phase = CommitPhase::Preparing;
         let mut obstacle = None;
         let mut has_reply = true;
-
         loop {
             let outcome = match phase {
                 CommitPhase::Preparing | CommitPhase::Deciding => {
@@ -347,10 +350,9 @@ impl Transaction<'_, '_> {
                 CommitPhase::Aborted => return Ok(obstacle.or(Some(Obstacle::Adjusted))),
                 CommitPhase::Committed => {
                     self.sender.forget(&attempt.header);
-                    let prepared = attempt.prepared.iter().flatten().map(|key| self.slots[*key]);
                     return match has_reply {
-                        // A slot that has lost its intent confirms APPLY too.
-                        _ if self.may_have_lost(attempt, prepared) => {
+                        // A slot confirms APPLY also if it has lost its intent, or has released it because the decision was lost.
+                        _ if self.may_have_lost(attempt, self.slots.iter().copied()) => {
                             Err(self.unknown("a node has failed, and may have lost its part"))
                         }
                         true => Ok(None),
@@ -519,7 +521,6 @@ impl Transaction<'_, '_> {
         mut reason: Option<WaitReason>,
     ) -> Result<(), Error> {
         self.has_waited = true;
-        let is_queued = reason.is_none();
         let Some(mut slot) = keys.first().map(|key| self.slots[*key]) else { return Ok(()) };
         let wait_ms = self.shared.node.settings.initial.forward_timeout_ms / 4;
         loop {
@@ -542,10 +543,6 @@ impl Transaction<'_, '_> {
                 break;
             }
             if reason.is_none() {
-                // A queue that moves is progress. An owner that answers only AWAIT is none.
-                if is_queued {
-                    self.retry.renew();
-                }
                 return Ok(());
             }
         }

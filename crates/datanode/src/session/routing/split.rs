@@ -2,7 +2,7 @@
 //! replies are merged.
 //!
 //! A write goes to [`commit`] instead. A read of a client sees one moment: each owner checks by its [write stamps](annulet_store::WriteStamps)
-//! that the keys have not changed since before the read began. If they keep changing, the read takes key locks like a write.
+//! that the keys have not changed since before the read began. If they keep changing or being locked, the read takes key locks like a write.
 
 mod parts;
 mod request;
@@ -42,7 +42,6 @@ use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::Retry;
 use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, UNLIMITED_WINDOW};
-use crate::state::stall::Stall;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::encode;
@@ -50,7 +49,7 @@ use crate::util::encode;
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
 
-/// A read takes key locks after this many attempts in which a key has changed.
+/// A read takes key locks after this many attempts in which a key has changed or was locked.
 const STAMPED_ATTEMPTS_MAX: usize = 2;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
@@ -326,10 +325,6 @@ async fn run_at_owners(
         // The command may wait for room until an earlier one, which needs this permit, has its reply.
         drop(permit.take());
         retry.wait(slot, &wait_reason).await?;
-        // A read that keeps meeting locks has to take its own, or it might never get its turn on all nodes.
-        if checks_stamps && matches!(wait_reason, WaitReason::Stalled(Stall::KeyLock)) {
-            return Err(StepRefusal::Changed.into());
-        }
     }
 }
 

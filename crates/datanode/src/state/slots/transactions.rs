@@ -33,7 +33,7 @@ pub(crate) struct Transactions {
     pub(crate) commits: AtomicU64,
     /// The attempts of this node that were followed by another attempt.
     pub(crate) restarts: AtomicU64,
-    /// The reads of this node's clients that were repeated, because a key had changed meanwhile.
+    /// The reads of this node's clients that were repeated, because a key was locked or had changed meanwhile.
     pub(crate) repeated_reads: AtomicU64,
     /// The intents in the slots that this node owns, when they were last counted.
     pub(crate) open_intents: AtomicU64,

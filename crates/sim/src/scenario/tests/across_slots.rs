@@ -99,6 +99,19 @@ fn a_client_learns_that_an_intent_was_lost_before_the_decision() {
 }
 
 #[test]
+fn a_client_learns_that_an_intent_was_released_because_the_decision_was_lost() {
+    let [entry, anchor, owner] = cluster::with().setting("forward_timeout_ms", "20000").start();
+    let [a, b] = &[anchor, owner].map(Node::key);
+    let mut client = queue_increments(entry, &[a, b]);
+    let apply = exec_until(&mut client, entry, owner, FINISH);
+    anchor.kill();
+    anchor.start();
+    owner.call(["GET", b]).is(NIL);
+    apply.release();
+    client.read().fails("INDETERMINATE");
+}
+
+#[test]
 fn a_decided_transaction_is_completed_after_all_nodes_have_lost_power() {
     let nodes: [Node; 2] = cluster::with().data_dirs().setting("appendfsync", "always").start();
     let [entry, owner] = nodes;
@@ -396,4 +409,25 @@ fn pipelines_that_keep_meeting_on_the_same_keys_stop_locking_them() {
     nodes[0].call(["MGET", &keys[0], &keys[1], &keys[2]]).is(["3600", "3600", "3600"]);
     let commits = cluster::total("annulet_transaction_commits");
     assert!((1..240).contains(&commits), "{commits} of 720 pipelines were transactions");
+}
+
+#[test]
+fn a_command_that_has_met_a_lock_and_gone_on_as_a_transaction_delays_nobody() {
+    let [entry, owner] = cluster::start();
+    let [a, b] = &[entry, owner].map(Node::key);
+    let other = (0..).map(|it| format!("other{it}")).find(|key| cluster::owner(key) == owner);
+    let other = other.unwrap();
+    for request in [format!("MSET {b} 5 {other} 5"), format!("MGET {a} {b}")] {
+        let mut first = queue_increments(entry, &[a, b]);
+        let apply = exec_until(&mut first, entry, owner, FINISH);
+        let mut client = owner.connect();
+        client.send(request.as_str());
+        run_for(Duration::from_millis(30));
+        apply.release();
+        let began = now();
+        first.read().succeeds();
+        client.read().succeeds();
+        entry.call(["MSET", a, "1", b, "1"]).ok();
+        assert!(now() - began < Duration::from_millis(70), "{request}: {:?}", now() - began);
+    }
 }

@@ -125,7 +125,7 @@ fn a_dump_that_cannot_be_complete_is_aborted() {
     let causes: [fn(&mut Entries<'_>, u64); 6] = [
         |entries, token| _ = chunk(entries, token),
         |entries, _| {
-            _ = entries.begin_dump(UnixMillis(NOW.0 + ACTIVE_MS), DbKind::Unsharded, 2, 300_000)
+            _ = entries.begin_dump(UnixMillis(NOW.0 + CLAIM_MS), DbKind::Unsharded, 2, 300_000)
         },
         |entries, _| entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX + 1)),
         |entries, _| (0..KEYS).for_each(|number| write(entries, number * 16 + 15)),
@@ -219,11 +219,28 @@ fn the_older_of_two_backups_keeps_its_dumps_before_it_has_read_any() {
         let keyspace = Keyspace::new(1, |_| ());
         let mut guard = keyspace.lock(db.slot_of(b"key"));
         let entries = &mut guard.entries();
-        entries.put(NOW, db, b"key", b"value", None);
-        let mut begin = |backup| entries.begin_dump(NOW, db.kind(), backup, u64::MAX);
+        entries.put(NOW, db, b"key", &[0; 1000], None);
+        let mut begin = |backup| entries.begin_dump(NOW, db.kind(), backup, 100);
         let [younger, repeated, older] = [2, 1, 1].map(|backup| begin(backup).unwrap());
         assert_eq!(begin(2), Err(DumpError::Busy));
+        entries.put(NOW, db, b"key", b"new", None);
+        assert!(
+            !keyspace.holds_writes_for_backup(NOW),
+            "writers wait for a backup that may never read"
+        );
         let read = |token| entries.dump_chunk(NOW, db.kind(), token, &mut Vec::new()).is_ok();
         assert_eq!([younger, repeated, older].map(read), [false, false, true]);
+    }
+}
+
+#[test]
+fn a_backup_replaces_all_dumps_of_an_older_one_that_has_gone() {
+    let keyspace = Keyspace::new(1, |_| ());
+    for (backup, now) in [(1, NOW), (2, UnixMillis(NOW.0 + CLAIM_MS))] {
+        for key in [b"a", b"b"] {
+            let mut guard = keyspace.lock(Slot::of_key(key));
+            guard.entries().put(now, Db::default(), key, b"value", None);
+            assert!(guard.entries().begin_dump(now, DbKind::Sharded, backup, u64::MAX).is_ok());
+        }
     }
 }
