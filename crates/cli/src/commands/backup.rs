@@ -18,6 +18,7 @@ use tempfile::NamedTempFile;
 
 use crate::error::{CliError, CliResult, cannot_write};
 use crate::output::{self, ProgressReporter, count, size};
+use crate::transfer::all_slots::Words;
 use crate::transfer::args::{BackupArgs, ServerKind};
 use crate::transfer::databases;
 use crate::transfer::loss::ResetEpochSum;
@@ -87,7 +88,7 @@ enum AttemptError {
     /// A node has answered with this error.
     Refused(ServerError),
     /// An older backup runs, and has kept these requests from beginning their dumps.
-    Busy(Vec<all_slots::Words>),
+    Busy(Vec<Words>),
     Fatal(CliError),
 }
 
@@ -117,6 +118,24 @@ fn parse_reply(reply: &Value) -> Result<DumpReply<'_>, AttemptError> {
 
 fn is_busy(reply: &Value) -> bool {
     matches!(reply, Value::Error(error) if error.message.starts_with("Another backup"))
+}
+
+/// Begins a few dumps until no older backup refuses them. The transaction that begins all dumps is not used for this, because it makes the
+/// clients wait.
+async fn wait_for_turn(
+    target: &mut Target,
+    probes: &[Words],
+    progress: &mut BackupProgress<'_>,
+) -> CliResult {
+    let mut is_announced = false;
+    while target.pipeline(probes).await?.iter().any(is_busy) {
+        if !std::mem::replace(&mut is_announced, true) {
+            progress.reporter.print("Waiting until another backup has ended.");
+        }
+        progress.stop.check()?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 fn malformed() -> CliError {
@@ -207,18 +226,17 @@ impl BackupFile {
         let mut pause_ms = FIRST_PAUSE_MS;
         target.select(db);
         let mut version = topology_version(target).await?;
+        let cursor = format!("@{}", self.began_micros);
+        let begin = all_slots::transaction(keys, cursor.as_bytes());
+        let mut probes = begin[..keys.len().min(PIPELINE_SLOTS)].to_vec();
         loop {
-            let error = match self.try_dumps(target, db, keys, progress).await {
+            wait_for_turn(target, &probes, progress).await?;
+            let error = match self.try_dumps(target, db, (keys, &begin), progress).await {
                 Ok(()) => return Ok(()),
                 Err(AttemptError::Fatal(error)) => return Err(error),
                 Err(AttemptError::Refused(error)) => error,
-                // The transaction makes all clients wait, so it is not repeated before it can succeed.
-                Err(AttemptError::Busy(requests)) => {
-                    progress.reporter.print("Waiting until another backup has ended.");
-                    while target.pipeline(&requests).await?.iter().any(is_busy) {
-                        progress.stop.check()?;
-                        tokio::time::sleep(POLL_INTERVAL).await;
-                    }
+                Err(AttemptError::Busy(refused)) => {
+                    probes = refused;
                     continue;
                 }
             };
@@ -244,25 +262,24 @@ impl BackupFile {
         }
     }
 
-    /// Begins the dumps of the slots of `keys`, and writes all their chunks.
+    /// Begins the dumps of the slots of `keys` with the transaction `begin`, and writes all their chunks.
     async fn try_dumps(
         &mut self,
         target: &mut Target,
         db: u8,
-        keys: &[Vec<u8>],
+        (keys, begin): (&[Vec<u8>], &[Words]),
         progress: &mut BackupProgress<'_>,
     ) -> Result<(), AttemptError> {
         progress.stop.check()?;
         target.call(db, "MULTI").await?;
-        let begin = all_slots::transaction(keys, format!("@{}", self.began_micros).as_bytes());
-        let begun = match all_slots::outcome(target.pipeline(&begin).await?) {
+        let begun = match all_slots::outcome(target.pipeline(begin).await?) {
             Value::Array(replies) if replies.len() == keys.len() => replies,
             Value::Error(error) => return Err(AttemptError::Refused(error)),
             _ => return Err(malformed().into()),
         };
         if begun.iter().any(is_busy) {
-            let refused = begin.into_iter().zip(&begun).filter(|(_, reply)| is_busy(reply));
-            let requests = refused.map(|(request, _)| request).take(PIPELINE_SLOTS);
+            let refused = begin.iter().zip(&begun).filter(|(_, reply)| is_busy(reply));
+            let requests = refused.map(|(request, _)| request.clone()).take(PIPELINE_SLOTS);
             return Err(AttemptError::Busy(requests.collect()));
         }
         let mut open = VecDeque::new();
