@@ -74,6 +74,8 @@ struct BackupProgress<'a> {
     /// The number of keys at the start.
     total_keys: u64,
     stop: &'a StopRequest,
+    /// Whether the backup has said that it waits for another one.
+    has_waited: bool,
 }
 
 /// The dump of one slot, which has more chunks.
@@ -127,9 +129,8 @@ async fn wait_for_turn(
     probes: &[Words],
     progress: &mut BackupProgress<'_>,
 ) -> CliResult {
-    let mut is_announced = false;
     while target.pipeline(probes).await?.iter().any(is_busy) {
-        if !std::mem::replace(&mut is_announced, true) {
+        if !std::mem::replace(&mut progress.has_waited, true) {
             progress.reporter.print("Waiting until another backup has ended.");
         }
         progress.stop.check()?;
@@ -197,13 +198,20 @@ impl BackupFile {
 
     async fn write_databases(&mut self, target: &mut Target, stop: &StopRequest) -> CliResult {
         let total_keys = target.key_counts().await?.iter().sum();
-        let mut progress = BackupProgress { reporter: ProgressReporter::new(), total_keys, stop };
+        let mut progress = BackupProgress {
+            reporter: ProgressReporter::new(),
+            total_keys,
+            stop,
+            has_waited: false,
+        };
         // One dump has all sharded databases of its slot. An unsharded database is one slot.
         let (sharded, unsharded): (Vec<u8>, Vec<u8>) =
             target.databases.targets().into_iter().partition(|db| target.sharded.contains(*db));
         let sharded = sharded.first().map(|db| (*db, all_slots::keys()));
         let unsharded = unsharded.into_iter().map(|db| (db, vec![b"any".to_vec()]));
-        for (db, keys) in sharded.into_iter().chain(unsharded) {
+        // The sharded databases come last. A younger backup would otherwise meet this one in the slot of each unsharded database, and would
+        // repeat its transaction on all slots each time.
+        for (db, keys) in unsharded.chain(sharded) {
             self.write_dumps(target, db, &keys, &mut progress).await?;
         }
         Ok(())

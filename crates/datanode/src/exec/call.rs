@@ -28,6 +28,9 @@ pub(crate) struct Call<'a> {
     pub(crate) now: UnixMillis,
     /// Whether the client is blocked in this command. It was admitted when it arrived, and is not refused later.
     pub(crate) is_blocked: bool,
+    /// Whether the caller tries this same call again if it meets a key lock. Only then does it get a place in the queue for that lock,
+    /// because transactions would wait for a place that nobody uses.
+    pub(crate) waits_for_locks: bool,
     /// Set if the request may be retried when its answer is lost, or is such a retry.
     pub(crate) dedup: Option<&'a DedupRequest>,
     /// Set if the command is one step of a request with keys in several slots.
@@ -105,6 +108,7 @@ impl RequestHead {
             db: self.db,
             now,
             is_blocked: false,
+            waits_for_locks: true,
             dedup: None,
             step: None,
             tracker_id: 0,

@@ -10,7 +10,7 @@ use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
 use tokio::sync::watch;
 
 use super::admission::Refusal;
-use super::call::{Call, NotRun, needs_commit};
+use super::call::{Call, NotRun};
 use super::invocation::Invocation;
 use super::step::{FinishAction, Step, StepRefusal, arrival_at};
 use crate::node::Node;
@@ -57,8 +57,8 @@ impl Wakeups {
     }
 }
 
-/// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it has to wait. Otherwise the invocation
-/// gets the locks that PREPARE takes, and the place that the call [leaves](leave_queues) when it has run.
+/// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it is going to wait. If it may run, the
+/// invocation gets the locks that PREPARE takes, and the place that the call [leaves](leave_queues) when it has run.
 #[inline(never)]
 pub(super) fn check(
     invocation: &mut Invocation<'_>,
@@ -115,15 +115,12 @@ pub(super) fn check(
         false => arrival,
     };
     if must_wait {
-        // These go on as transactions. A place that they left behind would keep their own steps waiting.
-        match call.step {
-            Some(Step::Read { since, .. }) if *since != u64::MAX => {
-                return Err(Refusal::Step(StepRefusal::Changed));
-            }
-            None if guards.len() > 1 && needs_commit(call.spec) => {
-                return Err(Refusal::NotRun(NotRun::NotOwner));
-            }
-            _ => {}
+        // The holder is likely to change the key, and a read that waited on each of its nodes might never get its turn on all of them.
+        if matches!(call.step, Some(Step::Read { since, .. }) if *since != u64::MAX) {
+            return Err(Refusal::Step(StepRefusal::Changed));
+        }
+        if !call.waits_for_locks {
+            return Err(Refusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
         }
         let id = place();
         // Under the slots' locks, which the end of an intent takes too. So that end sees this place, and wakes the request. A step has a

@@ -43,8 +43,6 @@ pub(crate) fn grant(
     hold: &mut Hold,
 ) -> Option<CachedReply> {
     let name = call.keys().next().filter(|_| call.spec.is_near_cacheable())?;
-    // Admission would give the read a place in the queue for a locked key, and nothing would use that place.
-    node.slots.lock(call.db.slot_of(name)).filter(|guard| !guard.has_ledger())?;
     let mut invocation = Invocation::new(node);
     let granted = admit(&mut invocation, call, &[call.db.slot_of(name)], |locked| {
         let key = leasable_key(locked, call, name)?;

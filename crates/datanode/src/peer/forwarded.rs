@@ -313,6 +313,7 @@ impl FrameHeader {
             db: self.db,
             now: UnixMillis(now_micros / 1000),
             is_blocked: false,
+            waits_for_locks: true,
             dedup: None,
             step: None,
             tracker_id: self.tracker_id,

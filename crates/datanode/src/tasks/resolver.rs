@@ -105,12 +105,14 @@ async fn examine(
 /// Sweeps the queues, and returns the attempts that have records in this node's slots, each with those slots in ascending order.
 async fn collect(node: &Node) -> BTreeMap<TransactionId, (CommitAttempt, Vec<Slot>)> {
     let mut attempts = BTreeMap::new();
+    let mut has_queue = false;
     let mut time_slice = TimeSlice::new();
     for slot in node.slots.keyspace().slots_with_ledger() {
         if let Some(mut guard) = node.slots.lock(slot) {
-            guard.entries().sweep_queue();
-            // The commands that still wait renew their places, and a request behind a removed place goes on.
-            wake_queue(node, &guard.entries());
+            has_queue |= guard.entries().has_queue();
+            if guard.entries().sweep_queue() {
+                wake_queue(node, &guard.entries());
+            }
             if guard.companion().serves() {
                 for attempt in guard.entries().ledger_records().iter().map(|it| it.attempt) {
                     attempts.entry(attempt.id).or_insert((attempt, Vec::new())).1.push(slot);
@@ -118,6 +120,10 @@ async fn collect(node: &Node) -> BTreeMap<TransactionId, (CommitAttempt, Vec<Slo
             }
         }
         time_slice.step().await;
+    }
+    if has_queue {
+        // The requests that still wait renew their places.
+        node.slots.wake_waiting();
     }
     attempts
 }

@@ -165,6 +165,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
             db,
             now: UnixMillis(1),
             is_blocked: false,
+            waits_for_locks: true,
             dedup: None,
             step: None,
         };

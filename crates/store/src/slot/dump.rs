@@ -104,7 +104,7 @@ pub(crate) struct DumpUsage {
     hold_bytes: AtomicU64,
     /// The number of the backup that has last begun a dump of the sharded databases.
     backup: AtomicU64,
-    /// When that backup last began or read a dump, in Unix milliseconds. It is 0 after its last chunk.
+    /// When a dump of the sharded databases was last begun or read, in Unix milliseconds. It is 0 after the last chunk of all.
     claimed_at: AtomicU64,
     /// When a dump of the sharded databases was last read, in Unix milliseconds.
     continued_at: AtomicU64,
@@ -185,12 +185,12 @@ impl Drop for DumpMemory {
 }
 
 impl SlotDump {
-    /// Returns when the dump was last read, or one that began with it.
+    /// Returns when the dump began or was last read, or when one that began with it was read.
     fn used_at(&self) -> UnixMillis {
-        match self.kind {
+        self.began_at.max(match self.kind {
             DbKind::Sharded => UnixMillis(self.memory.total.continued_at.load(Relaxed)),
             DbKind::Unsharded => self.continued_at,
-        }
+        })
     }
 
     /// Queues a clone of an entry, of which `bytes` count. Returns false if they exceed the limit.
@@ -221,8 +221,7 @@ impl Entries<'_> {
         // In every slot, because a second backup must not leave dumps in the slots that the first has finished.
         let has_backup = kind == DbKind::Sharded
             && is_ahead(usage.backup.load(Relaxed), UnixMillis(usage.claimed_at.load(Relaxed)));
-        let has_dump = |it: &SlotDump| is_ahead(it.backup, it.used_at().max(it.began_at));
-        if has_backup || self.metadata.dump().is_some_and(has_dump) {
+        if has_backup || self.metadata.dump().is_some_and(|it| is_ahead(it.backup, it.used_at())) {
             return Err(DumpError::Busy);
         }
         self.stop_dump();
@@ -419,7 +418,7 @@ impl Entries<'_> {
 
     /// Drops the slot's dump if its client has not continued it for 30 s.
     pub(crate) fn stop_idle_dump(&mut self, now: UnixMillis) {
-        let idle_ms = |dump: &SlotDump| now.0.abs_diff(dump.used_at().max(dump.began_at).0);
+        let idle_ms = |dump: &SlotDump| now.0.abs_diff(dump.used_at().0);
         if self.metadata.dump().is_some_and(|it| idle_ms(it) > IDLE_MS_MAX) {
             self.stop_dump();
         }

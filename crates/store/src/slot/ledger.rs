@@ -219,9 +219,9 @@ impl Entries<'_> {
         self.retain_places(|it| it.id != id)
     }
 
-    /// Removes the places that were not renewed since the previous call.
-    pub fn sweep_queue(&mut self) {
-        self.retain_places(|it| std::mem::take(&mut it.is_renewed));
+    /// Removes the places that were not renewed since the previous call. Returns whether there was such a place.
+    pub fn sweep_queue(&mut self) -> bool {
+        self.retain_places(|it| std::mem::take(&mut it.is_renewed))
     }
 
     /// Returns whether some request waits for a key of this slot.

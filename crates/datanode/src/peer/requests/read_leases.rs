@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::request::PeerRequest;
-use crate::exec::call::RequestHead;
+use crate::exec::call::{Call, RequestHead};
 use crate::exec::read_leases;
 use crate::gated::{Gated, Hold};
 use crate::node::Node;
@@ -56,6 +56,7 @@ impl PeerRequest for AcquireLeases {
             let spec = annulet_commands::resolve(args.as_args()).ok()?;
             let version = if read.is_resp3 { Version::Resp3 } else { Version::Resp2 };
             let call = RequestHead { spec, db: read.db, version }.call(args.as_args());
+            let call = Call { waits_for_locks: false, ..call };
             read_leases::grant(
                 node,
                 ReadLeaseId { holder: self.holder, number: read.number },

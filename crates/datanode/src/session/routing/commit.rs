@@ -63,8 +63,8 @@ pub(super) static EXEC: Spec = EXEC_PARTS;
 pub(super) enum CommitCaller {
     /// The request whose reply has this index. A large reply waits until the client is ready for it.
     Client(ReplyIndex),
-    /// One step of a barrier command.
-    Barrier,
+    /// One step of a barrier command. It fails with [`StepRefusal::TooLarge`] if the reply of an owner exceeds this many bytes.
+    Barrier(u64),
     /// A batch of pipelined commands. It fails instead of waiting for long, because its commands can also run one by one.
     Batch,
 }
@@ -146,7 +146,7 @@ pub(super) async fn run(
         reply_bytes_max: match caller {
             CommitCaller::Client(_) => shared.frame_window(shared.waiting()).into(),
             CommitCaller::Batch => shared.frame_window(1).into(),
-            CommitCaller::Barrier => u64::MAX,
+            CommitCaller::Barrier(bytes_max) => bytes_max,
         },
         is_direct: !node.durability.replication.is_enabled() && node.durability.log().is_none(),
         has_waited: false,
@@ -173,6 +173,9 @@ pub(super) async fn run(
                 if is_queued {
                     transaction.retry.renew();
                 }
+            }
+            Some(Obstacle::TooLarge(bytes)) if matches!(caller, CommitCaller::Barrier(_)) => {
+                return Err(StepRefusal::TooLarge(bytes as u64).into());
             }
             Some(Obstacle::TooLarge(bytes)) => {
                 if let CommitCaller::Client(index) = caller {

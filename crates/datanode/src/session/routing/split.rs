@@ -177,7 +177,10 @@ async fn run_request(
     target: ReplyTarget,
     mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
-    let caller = target.index().map_or(CommitCaller::Barrier, CommitCaller::Client);
+    let caller = match target {
+        ReplyTarget::Client { index, .. } => CommitCaller::Client(index),
+        ReplyTarget::Step { reply_bytes_max } => CommitCaller::Barrier(reply_bytes_max),
+    };
     if needs_commit(split.head.spec) && target.deduplicated_index().is_none() {
         drop(permit);
         return Box::pin(commit::run(shared, split, report, retry, caller)).await;

@@ -48,6 +48,8 @@ pub(crate) fn run_or_queue(
             db,
             now: UnixMillis(request.now_micros / 1000),
             is_blocked: false,
+            // It may go on as a transaction, or as a part of one.
+            waits_for_locks: false,
             dedup: None,
             step: None,
             tracker_id: connection.shared.tracker_id.get(),

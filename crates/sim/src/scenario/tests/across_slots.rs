@@ -417,17 +417,19 @@ fn a_command_that_has_met_a_lock_and_gone_on_as_a_transaction_delays_nobody() {
     let [a, b] = &[entry, owner].map(Node::key);
     let other = (0..).map(|it| format!("other{it}")).find(|key| cluster::owner(key) == owner);
     let other = other.unwrap();
-    for request in [format!("MSET {b} 5 {other} 5"), format!("MGET {a} {b}")] {
+    let pipeline = Vec::from_iter([b, a].repeat(20).iter().map(|key| format!("SET {key} 5")));
+    for requests in [vec![format!("MSET {b} 5 {other} 5")], vec![format!("MGET {a} {b}")], pipeline]
+    {
         let mut first = queue_increments(entry, &[a, b]);
         let apply = exec_until(&mut first, entry, owner, FINISH);
         let mut client = owner.connect();
-        client.send(request.as_str());
+        client.send_all(requests.clone());
         run_for(Duration::from_millis(30));
         apply.release();
         let began = now();
         first.read().succeeds();
-        client.read().succeeds();
+        requests.iter().for_each(|_| client.read().succeeds());
         entry.call(["MSET", a, "1", b, "1"]).ok();
-        assert!(now() - began < Duration::from_millis(70), "{request}: {:?}", now() - began);
+        assert!(now() - began < Duration::from_millis(70), "{requests:?}: {:?}", now() - began);
     }
 }

@@ -100,10 +100,8 @@ fn locks_conflict_by_key_and_by_mode() {
     assert_eq!(rivals(None, true), [(4, true), (9, false)]);
 
     let mut entries = guard.entries();
-    for has_queue in [true, false] {
-        entries.sweep_queue();
-        assert_eq!(entries.has_queue(), has_queue);
-    }
+    assert!(!entries.sweep_queue() && entries.has_queue());
+    assert!(entries.sweep_queue() && !entries.has_queue());
 }
 
 #[test]

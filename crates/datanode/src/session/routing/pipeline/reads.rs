@@ -131,6 +131,7 @@ fn run_local(
                 let Ok(Progress::Request { .. }) = parser.parse(&command.request) else { break };
                 let call = Call {
                     step: Some(&step),
+                    waits_for_locks: false,
                     tracker_id: shared.tracker_id.get(),
                     priority: ReplyPriority::Early,
                     ..command.head.call_at(now, parser.args(&command.request))
