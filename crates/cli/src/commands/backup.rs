@@ -209,8 +209,8 @@ impl BackupFile {
             target.databases.targets().into_iter().partition(|db| target.sharded.contains(*db));
         let sharded = sharded.first().map(|db| (*db, all_slots::keys()));
         let unsharded = unsharded.into_iter().map(|db| (db, vec![b"any".to_vec()]));
-        // The sharded databases come last. A younger backup would otherwise meet this one in the slot of each unsharded database, and would
-        // repeat its transaction on all slots each time.
+        // The sharded databases come last. A younger backup of the same databases would otherwise meet this one in the slot of each
+        // unsharded database, and would repeat its transaction on all slots each time.
         for (db, keys) in unsharded.chain(sharded) {
             self.write_dumps(target, db, &keys, &mut progress).await?;
         }
