@@ -3,6 +3,7 @@
 use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
 use annulet_ring::{NodeRef, Slot};
+use tokio::time::timeout;
 
 use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
@@ -15,8 +16,8 @@ const RENEWALS_MAX: u32 = 12;
 const PAUSE_FIRST_MS: u64 = 5;
 const PAUSE_MAX_MS: u64 = 100;
 
-/// The back-off and the deadline for retrying a command whose slots are unavailable. Create it before the first attempt, so that it
-/// misses no change in the state or ownership of the slots.
+/// The back-off and the deadline for retrying a command whose slots are unavailable. Create it before the first attempt, so that a
+/// stalled command misses no change in the state or ownership of the slots.
 pub(crate) struct Retry<'a> {
     node: &'a Node,
     changes: tokio::sync::watch::Receiver<u64>,
@@ -63,7 +64,13 @@ impl<'a> Retry<'a> {
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
         let pause = self.backoff.next_wait().min(notify::until(self.deadline()));
         let owner = self.node.topology.view().owner(slot).cloned();
-        let _ = tokio::time::timeout(pause, self.changes.changed()).await;
+        let _ = match reason {
+            // Unlocked keys do not help here. A step that fails at the reply gate unlocks keys itself, so it would never pause.
+            WaitReason::Unreachable(_) => {
+                timeout(pause, self.node.slots.state_changes().changed()).await
+            }
+            _ => timeout(pause, self.changes.changed()).await,
+        };
         reason.note_delay(self.node, owner.as_ref(), self.since_ms);
         let next = self.node.topology.view().owner(slot).cloned();
         let tried = std::mem::replace(&mut self.tried, next);
@@ -91,5 +98,29 @@ impl<'a> Retry<'a> {
         }
         self.renew();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::config::Config;
+    use crate::state::stall::Stall;
+    use crate::tests::member::Member;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_a_key_lock_ends_only_the_pause_of_a_stalled_command() {
+        let member = Member::serving(1, Config::default());
+        let gate_failure = WaitReason::Unreachable("the disk has failed".to_owned());
+        for (reason, pauses) in [(WaitReason::Stalled(Stall::KeyLock), false), (gate_failure, true)]
+        {
+            let mut retry = Retry::new(&member.node);
+            member.node.slots.wake_waiting();
+            let began = Instant::now();
+            retry.wait(Slot::FIRST, &reason).await.expect("the deadline has not passed");
+            assert_eq!(Instant::now() > began, pauses);
+        }
     }
 }
