@@ -58,6 +58,7 @@ impl<'a> Retry<'a> {
 
     /// Sleeps before the command's next attempt: for the back-off delay, or until the state or ownership of slots changes on this
     /// node. If the deadline has passed but `reason` is expected to go away, as in a migration or a failover, the timeout restarts.
+    /// Unless the owner is unreachable, the end of a key lock or of a recalled lease ends the sleep too.
     ///
     /// # Errors
     /// Returns the error for the client if the deadline has passed and the timeout does not restart.
@@ -65,7 +66,8 @@ impl<'a> Retry<'a> {
         let pause = self.backoff.next_wait().min(notify::until(self.deadline()));
         let owner = self.node.topology.view().owner(slot).cloned();
         let _ = match reason {
-            // Unlocked keys do not help here. A step that fails at the reply gate unlocks keys itself, so it would never pause.
+            // Unlocked keys do not help here. APPLY wakes the queues of its slots even if it then fails at the reply gate, which would
+            // end its own pause. So only the changes from now on count.
             WaitReason::Unreachable(_) => {
                 timeout(pause, self.node.slots.state_changes().changed()).await
             }
@@ -111,7 +113,7 @@ mod tests {
     use crate::tests::member::Member;
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_key_lock_ends_only_the_pause_of_a_stalled_command() {
+    async fn the_end_of_a_key_lock_does_not_end_the_pause_after_a_gate_failure() {
         let member = Member::serving(1, Config::default());
         let gate_failure = WaitReason::Unreachable("the disk has failed".to_owned());
         for (reason, pauses) in [(WaitReason::Stalled(Stall::KeyLock), false), (gate_failure, true)]
