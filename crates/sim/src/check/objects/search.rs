@@ -126,7 +126,7 @@ impl Search<'_> {
         }
     }
 
-    /// Pushes the configurations in which one more operation with an unknown outcome has taken effect.
+    /// Pushes the configurations in which one more operation or pipeline with an unknown outcome has taken effect.
     fn push_unknown(&mut self, from: &Configuration, stack: &mut Vec<Configuration>) {
         let mut has_tried_unobserved = false;
         // An operation stays minimal, so equal commands are interchangeable from then on.
@@ -142,12 +142,33 @@ impl Search<'_> {
                 {
                     continue;
                 }
-                let mut to = from.clone();
-                to.prefix.state.apply(operation.command, &self.key);
-                to.applied.insert(operation.id);
-                self.push(to, stack);
+                self.push_applied(from, &[operation], stack);
             }
         }
+        // A pipeline that runs as a transaction loses all its replies at once. Command by command, the search would get too wide.
+        for pipeline in self.unknown.chunk_by(|a, b| a.pipeline == b.pipeline) {
+            let may_run = |it: &&Operation| {
+                !from.applied.contains(&it.id) && self.is_minimal(&from.prefix, it)
+            };
+            if pipeline.len() > 1 && pipeline.iter().all(may_run) {
+                self.push_applied(from, pipeline, stack);
+            }
+        }
+    }
+
+    /// Pushes the configuration in which some operations with unknown outcomes have taken effect, one after the other.
+    fn push_applied(
+        &mut self,
+        from: &Configuration,
+        operations: &[&Operation],
+        stack: &mut Vec<Configuration>,
+    ) {
+        let mut to = from.clone();
+        for operation in operations {
+            to.prefix.state.apply(operation.command, &self.key);
+            to.applied.insert(operation.id);
+        }
+        self.push(to, stack);
     }
 
     /// Pushes a configuration, unless its prefix was reached with a subset of its unknown operations.

@@ -125,6 +125,25 @@ fn a_write_with_an_unknown_outcome_may_run_late_but_not_early() {
 }
 
 #[test]
+fn a_pipeline_whose_replies_are_lost_is_found_among_many_other_unknown_writes() {
+    let story_of = |unknown_transfers: i64, balances: [&str; 3]| {
+        let mut story = Story::new(ObjectKind::Spread);
+        for amount in (1..=unknown_transfers).map(|it| 1000 * it * it) {
+            story.invoke(&[Command::Transfer {
+                from: 0,
+                to: 1,
+                amount,
+                by: Atomicity::Transaction,
+            }]);
+        }
+        story.invoke(&[0, 1, 2].map(|member| Command::IncrementOne { member }).repeat(4));
+        story.call(Command::GetAll, array(&balances)).is_linearizable()
+    };
+    assert!(story_of(30, ["4", "4", "4"]));
+    assert!(!story_of(1, ["5", "5", "5"]));
+}
+
+#[test]
 fn a_lock_has_one_holder() {
     let mut story = Story::new(ObjectKind::Lock);
     story
