@@ -9,7 +9,7 @@ use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
 use super::call::{Call, NotRun, changes_only_watchers, needs_commit};
-use super::key_locks;
+use super::key_locks::{self, LockRefusal};
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
 use super::recall;
@@ -138,7 +138,10 @@ pub(super) fn admit<'n, T>(
         &mut many[..]
     };
     if call.step.is_some() || guards.iter().any(SlotLock::has_ledger) {
-        key_locks::check(invocation, call, guards).map_err(|it| counted(node, it))?;
+        key_locks::check(invocation, call, guards).map_err(|refusal| match refusal {
+            LockRefusal::NotRun(reason) => counted(node, Refusal::NotRun(reason)),
+            LockRefusal::Step(refusal) => Refusal::Step(refusal),
+        })?;
     }
     if node.slots.read_leases.is_used() && recall::recall_for(node, call, slots) {
         return Err(counted(node, stalled(Stall::LeaseRecall)));

@@ -9,7 +9,6 @@ use annulet_net::clock;
 use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
 use tokio::sync::watch;
 
-use super::admission::Refusal;
 use super::call::{Call, NotRun};
 use super::invocation::Invocation;
 use super::step::{FinishAction, Step, StepRefusal, arrival_at};
@@ -17,6 +16,12 @@ use crate::node::Node;
 use crate::state::slots::SlotLock;
 use crate::state::stall::Stall;
 use crate::util::notify;
+
+/// Why the key locks or the anchor do not admit a call.
+pub(super) enum LockRefusal {
+    NotRun(NotRun),
+    Step(StepRefusal),
+}
 
 /// AWAIT looks at its keys at least this often, in milliseconds. That renews its places before they are swept, and notices a new owner.
 const RENEWAL_MS: u64 = 80;
@@ -64,19 +69,19 @@ pub(super) fn check(
     invocation: &mut Invocation<'_>,
     call: &Call<'_>,
     guards: &mut [SlotLock<'_>],
-) -> Result<(), Refusal> {
+) -> Result<(), LockRefusal> {
     let node = invocation.node;
     let (requester, arrival) = match call.step {
         Some(Step::Finish { action: FinishAction::Ask, attempt, .. })
             if !anchor_view(node, attempt).may_answer() =>
         {
-            return Err(Refusal::NotRun(NotRun::NotOwner));
+            return Err(LockRefusal::NotRun(NotRun::NotOwner));
         }
         Some(Step::Finish { .. }) => return Ok(()),
         Some(Step::Decide { attempt, .. })
             if !anchor_view(node, attempt).may_decide() && !mutant::is(Mutant::M101) =>
         {
-            return Err(Refusal::Step(StepRefusal::Denied));
+            return Err(LockRefusal::Step(StepRefusal::Denied));
         }
         Some(Step::Prepare { attempt, .. } | Step::Decide { attempt, .. }) => {
             (LockRequester::Holder, attempt.arrival)
@@ -105,7 +110,7 @@ pub(super) fn check(
     for (guard, locks) in guards.iter().zip(&locks).filter(|(it, _)| it.has_ledger()) {
         match verdict(guard, locks) {
             LockVerdict::Proceed => {}
-            LockVerdict::Die => return Err(Refusal::Step(StepRefusal::Conflict(guard.slot()))),
+            LockVerdict::Die => return Err(LockRefusal::Step(StepRefusal::Conflict(guard.slot()))),
             LockVerdict::Wait => must_wait = true,
         }
     }
@@ -117,10 +122,10 @@ pub(super) fn check(
     if must_wait {
         // The holder is likely to change the key, and a read that waited on each of its nodes might never get its turn on all of them.
         if matches!(call.step, Some(Step::Read { since, .. }) if *since != u64::MAX) {
-            return Err(Refusal::Step(StepRefusal::Changed));
+            return Err(LockRefusal::Step(StepRefusal::Changed));
         }
         if !call.waits_for_locks {
-            return Err(Refusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
+            return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
         }
         let id = place();
         // Under the slots' locks, which the end of an intent takes too. So that end sees this place, and wakes the request. A step has a
@@ -130,7 +135,7 @@ pub(super) fn check(
         {
             guard.entries().join_queue(id, arrival, locks);
         }
-        return Err(Refusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
+        return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
     }
     // AWAIT keeps its places for the next attempt of its transaction.
     if requester != LockRequester::Waiter && guards.iter_mut().any(|it| it.entries().has_queue()) {
