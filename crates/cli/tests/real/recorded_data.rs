@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::support::ports::PortRange;
-use crate::support::process::Process;
+use crate::support::process::{LONG_TIMEOUTS, Process};
 use crate::support::{Client, Value, wait};
 
 /// Has data format 4 and store format 8.
@@ -34,7 +34,9 @@ const UNUSED: u8 = 6;
 /// Starts a cluster on the folder `data` in `directory`.
 fn start(directory: &Path, port: u16) -> (Process, Client) {
     let line = format!("dev --nodes 2 --replicas 1 --port {port} --data-dir data");
-    let variables = [("ANNULET_NAMENODE__SHARDED_DATABASES", "0,1")];
+    // On a busy disk, the NameNode may take seconds to store each restart.
+    let variables =
+        [&LONG_TIMEOUTS[..], &[("ANNULET_NAMENODE__SHARDED_DATABASES", "0,1")]].concat();
     let mut process =
         Process::start(directory, "dev", &Vec::from_iter(line.split(' ')), &variables);
     wait::until("dev is open", Duration::from_secs(60), || {

@@ -177,7 +177,7 @@ impl Drop for ClosedOutputProcess {
 const BINARY: &str = "ANNULET_BIN";
 
 /// The settings of every process with [long timeouts](wait::has_long_timeouts). A killed process is still noticed at once.
-const LONG_TIMEOUTS: [(&str, &str); 5] = [
+pub(crate) const LONG_TIMEOUTS: [(&str, &str); 5] = [
     ("ANNULET_NAMENODE__CLUSTER_NODE_TIMEOUT", "30000"),
     ("ANNULET_DATANODE__NAMENODE_TIMEOUT_MS", "30000"),
     ("ANNULET_DATANODE__PEER_TIMEOUT_MS", "30000"),
