@@ -116,8 +116,6 @@ impl Flags {
     pub const MOVES_TO_DATABASE: Self = Self(1 << 49);
     /// Takes the arguments of COPY, and may copy a key to another database, which may be on another node.
     pub const COPIES_TO_DATABASE: Self = Self(1 << 50);
-    /// Changes at most one key and only reads the others, which may therefore be in other slots.
-    pub const READS_ACROSS_SLOTS: Self = Self(1 << 56);
     /// Never looks at the values of its keys, so values that were spilled to disk are not loaded for it.
     pub const IGNORES_VALUES: Self = Self(1 << 51);
     /// Is a read that has to run once for each request, because its reply is random or because it is called for a side effect.

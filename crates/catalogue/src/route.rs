@@ -23,10 +23,8 @@ pub struct CommandRoute {
 /// Which node can run a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
-    /// The owner of the command's keys, which are in one slot.
-    Owner,
     /// The owner of the command's keys if they are in one slot, and otherwise any node on its client port.
-    OwnerOrClientPort,
+    Owner,
     /// Any node can run the command.
     Anywhere,
     /// The command is about all keys, as DBSIZE. Any node can run it on its client port, where it covers the whole cluster.

@@ -151,20 +151,14 @@ impl Command {
         Error::Refused { command: self.name(), reason }
     }
 
-    /// Returns the slot of the unsharded `database`, or else the common slot of the keys, or an error if there are several.
-    pub(crate) fn slot(&self, keys: Keys, database: Option<Slot>) -> Result<Option<Slot>, Error> {
+    /// Returns the slot of the unsharded `database`, or else that of the first key. Also returns whether there are keys of other slots.
+    pub(crate) fn slot(&self, keys: Keys, database: Option<Slot>) -> (Option<Slot>, bool) {
         if database.is_some() {
-            return Ok(database);
+            return (database, false);
         }
-        let mut slot = None;
-        for index in keys.positions(self) {
-            let next = self.at(index).map(Slot::of_key);
-            if slot.is_some() && next.is_some() && slot != next {
-                return Err(Error::CrossSlot { command: self.name() });
-            }
-            slot = next.or(slot);
-        }
-        Ok(slot)
+        let mut slots = keys.positions(self).filter_map(|index| self.at(index)).map(Slot::of_key);
+        let first = slots.next();
+        (first, slots.any(|slot| Some(slot) != first))
     }
 
     fn push_number(&mut self, number: u64) {

@@ -55,10 +55,8 @@ pub enum Error {
         /// The reply, shortened.
         reply: String,
     },
-    /// The keys of the command are in several slots, which it does not support; give them a common `{hash tag}`.
-    #[error(
-        "{command}: its keys are in several slots; give them a common {{hash tag}}, or use an unsharded database"
-    )]
+    /// The keys of the command are in several slots, and the client knows no client port that could run it.
+    #[error("{command}: its keys are in several slots; connect by a NameNode or a client port")]
     CrossSlot {
         /// The command's name.
         command: String,

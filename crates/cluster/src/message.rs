@@ -16,9 +16,7 @@ pub(crate) use address::is_loopback;
 pub use compression_stats::CompressionStats;
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
-pub use load::{
-    DatabaseLoad, DiskSpace, Load, RecentErrors, ShardingRefusal, SlotSize, UnevictableMemory,
-};
+pub use load::{DatabaseLoad, DiskSpace, Load, RecentErrors, SlotSize, UnevictableMemory};
 pub use member_update::MemberUpdate;
 pub use migration_order::{ImportRoom, MigrationOrder};
 pub use refusal::Refusal;

@@ -10,9 +10,11 @@
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
 //! model, of replicas and failover. [`gate`] is a third one, of the reply gate alone, and [`read_leases`] checks the near cache.
-//! [`mode_switch`] checks the switch of a database's mode, and [`transaction`] the commit across slots.
+//! [`mode_switch`] checks the switch of a database's mode, and [`transaction`] the commit across slots. [`workspaces`] checks scripts across
+//! slots, and [`blocking`] the pops that wait for several slots.
 
 mod action;
+mod blocking;
 mod control_link;
 mod data_node;
 mod explore;
@@ -26,4 +28,5 @@ mod replication;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod workspaces;
 mod world;

@@ -102,11 +102,15 @@ pub enum Mutant {
     M102,
     /// A read on several nodes does not check the write stamps.
     M103,
+    /// An interactive transaction goes on, and commits, although it has lost a workspace.
+    M104,
+    /// An element that was reported to a blocked client is never offered to the clients behind it.
+    M105,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -135,6 +139,7 @@ impl Mutant {
         Self::M100,
         Self::M102,
         Self::M103,
+        Self::M104,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

@@ -5,9 +5,11 @@
 //! its commands through [`call`].
 
 pub(crate) mod call;
-pub(crate) mod cross_slot;
-pub(crate) mod partial_values;
+mod cross_slot;
+mod fetch;
+mod partial_values;
 pub(crate) mod table;
+mod whole_database;
 
 use annulet_resp::{Args, Error, Reply};
 
@@ -30,6 +32,12 @@ impl Dispatcher for CommandTable {
 
     fn find(&self, name: &[u8]) -> Option<&'static Spec> {
         table::find(name)
+    }
+
+    #[inline]
+    fn find_internal(&self, args: Args<'_>) -> Option<&'static Spec> {
+        let spec = args.name().starts_with(b"*").then(|| table::find_internal(args.name()))?;
+        spec.filter(|it| it.arity.accepts(args.len()))
     }
 
     fn number(&self, spec: &Spec) -> usize {

@@ -26,17 +26,15 @@ pub use api::acl::{
     AclLineError, AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users,
 };
 pub use api::blocking::WakeCondition;
+pub use api::context::{CallMode, OwnerAnswer, OwnerRequest};
 pub use api::context::{CommandLimits, PromotionBudget, load_too_large};
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor, Trial,
 };
-pub use api::database::{
-    DatabaseAccess, DatabaseModes, check_nested_flushall, cross_database_error,
-};
+pub use api::database::{DatabaseAccess, DatabaseModes, check_nested_flushall};
 pub use api::dispatcher::Dispatcher;
 pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
 pub use api::expiry::Expiry;
-pub use api::extras::SourceRule;
 pub use api::functions::{FunctionLibraries, ReplacePolicy};
 pub use api::group::Group;
 pub use api::node_command::NodeCommand;
@@ -53,17 +51,12 @@ pub use api::spec::{
     SlotRun, SlotSelection, SlotsCheck, Spec, Transaction,
 };
 pub use api::tracking::{TrackingMode, TrackingOptions};
+pub use api::transaction::{TransactionPart, abort_reason, exec_abort};
 pub use dispatch::CommandTable;
-pub use dispatch::call::{check_in_transaction, run};
-pub use dispatch::cross_slot::{home_slot_request, outdated_filter};
-pub use dispatch::partial_values::{VALUE_MEMBERS, VALUE_RESULT, pack_request};
-pub use dispatch::table::{
-    TABLE, find, find_internal, is_module_command, number, resolve, unsupported_reason,
-};
+pub use dispatch::call::{check_in_transaction, run, run_interactively};
+pub use dispatch::table::{TABLE, find, is_module_command, number, resolve, unsupported_reason};
 pub use families::connection::hello::HelloOptions;
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
-pub use families::key::sort::pattern::is_sort_pattern_local;
-pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::fcall::is_fcall;
 pub use families::scripting::function::change::{FunctionChange, load_libraries, load_library};
 pub use families::scripting::function::{RunningFunction, write_function_stats};
@@ -73,8 +66,8 @@ pub use families::scripting::{
 };
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{
-    CHECK_MEMORY, COMMIT_STEP, EXEC_PARTS, READ_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS,
-    exec_abort, needs_memory, scripts_named_by, visit_keys, visit_requests,
+    CHECK_MEMORY, COMMIT_STEP, EXEC_PARTS, READ_PARTS, UNWATCH_KEYS, WATCH_KEYS, is_interactive,
+    needs_memory, scripts_named_by, visit_keys, visit_requests,
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{

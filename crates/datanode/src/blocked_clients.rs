@@ -54,6 +54,8 @@ pub(crate) struct BlockedRequest {
     pub(crate) since: ArrivalOrder,
     /// Whether the client has waited already, here or at another node.
     pub(crate) has_waited: bool,
+    /// Whether the request only reports that its one key has an element, because its client waits for keys of several slots.
+    pub(crate) only_reports: bool,
     /// The member of the cluster that has forwarded the request. No element is taken once it is no member any more:
     /// a machine that is gone does not close its connections.
     pub(crate) origin: Option<NodeRef>,
@@ -154,6 +156,8 @@ struct BlockedQueues {
     arrivals: HashMap<Slot, Arc<tokio::sync::Mutex<()>>>,
     /// For each slot with an offloaded request: the keys whose queues are served after it, in order.
     ready_keys: HashMap<Slot, IndexSet<DbKey>>,
+    /// The keys whose elements have been reported to clients that may never take them.
+    unclaimed: IndexSet<DbKey>,
 }
 
 /// The keys of blocked requests stay in memory. Such a request is served before any other command of its slot, so the whole slot
@@ -237,6 +241,16 @@ impl BlockedClients {
     /// Returns the keys that were [deferred](Self::defer), in order.
     pub(crate) fn end_offload(&self, slot: Slot) -> IndexSet<DbKey> {
         self.table.lock().ready_keys.remove(&slot).unwrap_or_default()
+    }
+
+    /// Notes that the remaining requests on a key have to be tried again soon, even if the key does not change.
+    pub(crate) fn note_unclaimed(&self, key: &DbKey) {
+        self.table.lock().unclaimed.insert(key.clone());
+    }
+
+    /// Returns and forgets the keys that were [noted](Self::note_unclaimed).
+    pub(crate) fn take_unclaimed(&self) -> IndexSet<DbKey> {
+        std::mem::take(&mut self.table.lock().unclaimed)
     }
 
     /// Returns whether a request is blocked in the slot.

@@ -40,7 +40,9 @@ pub(crate) use self::forwarded::{DeferReason, DeferredSlots};
 pub(crate) use self::link::client::{PeerLink, PeerLinks};
 pub(crate) use self::link::connect::open;
 pub(crate) use self::link::error::ConnectError;
-pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange, long_poll};
+#[cfg(test)]
+pub(crate) use self::link::exchange::exchange;
+pub(crate) use self::link::exchange::{PeerResponse, long_poll};
 pub(crate) use self::link::expiry::POP_LEASE_END_MS;
 pub(crate) use self::link::handler::{LinkResponse, ResponseHandler};
 pub(crate) use self::link::large_answer::LargeAnswer;

@@ -8,8 +8,6 @@ use crate::{Args, ProtocolError};
 
 /// Longest part of a request that an error repeats, in bytes.
 const QUOTED_BYTES_MAX: usize = 128;
-/// An error that is due to a sharded database names that database within this many bytes.
-const DATABASE_OFFSET_MAX: usize = 256;
 
 /// An error reply. `Display` is the line without `-` and CR LF; its first word is the code that clients match.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +22,10 @@ pub enum Error {
     /// thread, so no client sees this error.
     #[error("ERR the command has to run on an offload thread")]
     NeedsOffload,
+    /// The command uses keys outside the slots that it has locked, and has changed nothing. The node of the client runs it again as an
+    /// interactive transaction, so no client sees this error.
+    #[error("ERR the command has to run as a transaction across slots")]
+    NeedsOtherSlots,
     /// The key has to exist and does not.
     #[error("ERR no such key")]
     NoSuchKey,
@@ -136,30 +138,11 @@ pub enum Error {
         /// The option as the client sent it.
         option: String,
     },
-    /// The keys are in several slots.
-    #[error("CROSSSLOT Keys in request don't hash to the same slot. Database {db} is sharded: \
-         give the keys one {{hash tag}}, as in {{user:1}}:name and {{user:1}}:mail, or {}", unshard_advice(*db))]
-    CrossSlot {
-        /// The number of the selected database.
-        db: u8,
-    },
-    /// A script or a transaction in a sharded database has a command on all keys, such as SCAN.
-    #[error("ERR {} covers the keys of all nodes, so it cannot run in a transaction or a script. Database {db} is sharded: {}", command.to_ascii_uppercase(), unshard_advice(*db))]
-    NeedsAllSlots {
-        /// The name of the command.
-        command: &'static str,
-        /// The number of the selected database.
-        db: u8,
-    },
-    /// A pattern of SORT may name keys of other slots.
-    #[error("ERR {option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots. \
-         Database {db} is sharded: give the pattern the {{hash tag}} of the key, or {}", unshard_advice(*db))]
-    CrossSlotPattern {
-        /// `BY` or `GET`.
-        option: &'static str,
-        /// The number of the selected database.
-        db: u8,
-    },
+    /// A client of the cluster port has named keys of several slots.
+    #[error(
+        "CROSSSLOT Keys in request don't hash to the same slot. Give them one {{hash tag}}, or use the client port, which takes any keys"
+    )]
+    CrossSlot,
     /// The slot is served elsewhere.
     #[error("MOVED {slot} {address}")]
     Moved {
@@ -357,22 +340,13 @@ impl Error {
     /// Returns whether a single Redis would have run the command that has failed with this error. No script or transaction is
     /// prepared for such an error, so it must not leave one half applied.
     pub fn is_restriction(&self) -> bool {
-        matches!(
-            self,
-            Self::Restriction(_)
-                | Self::CrossSlot { .. }
-                | Self::NeedsAllSlots { .. }
-                | Self::CrossSlotPattern { .. }
-        )
+        matches!(self, Self::Restriction(_))
     }
 
-    /// Returns the number of the database if an encoded reply refuses a command because that database is sharded. Such a reply has the
-    /// sentence "Database N is sharded".
-    #[cold]
-    pub fn sharded_database_in(reply: &[u8]) -> Option<u8> {
-        let line = reply[..reply.len().min(DATABASE_OFFSET_MAX)].strip_prefix(b"-")?;
-        let (_, rest) = str::from_utf8(line).ok()?.split_once(". Database ")?;
-        rest.split_once(" is sharded")?.0.parse().ok()
+    /// Returns whether the command has stopped in order to run again elsewhere.
+    #[inline]
+    pub fn is_interruption(&self) -> bool {
+        matches!(self, Self::NeedsOffload | Self::NeedsOtherSlots)
     }
 
     /// Returns the error for an unknown command, with the beginning of the request.
@@ -399,12 +373,6 @@ impl Error {
     pub fn unknown_subcommand(command: &'static str, subcommand: &[u8]) -> Self {
         Self::UnknownSubcommand { command, subcommand: quoted(subcommand, QUOTED_BYTES_MAX) }
     }
-}
-
-fn unshard_advice(db: u8) -> String {
-    format!(
-        "use an unsharded database (by default 1 to 15; \"annulet unshard {db}\" switches this one)"
-    )
 }
 
 /// Keeps the written text up to the first space.

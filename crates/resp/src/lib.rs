@@ -12,6 +12,7 @@
 mod args;
 mod attachments;
 mod double;
+pub mod encoded;
 mod error;
 mod foreign_protocol;
 mod large_arg;

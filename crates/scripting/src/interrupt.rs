@@ -53,6 +53,20 @@ pub(crate) fn reset(lua: &Lua) -> mlua::Result<()> {
     set_hook(lua)
 }
 
+/// Calls `wait`, during which this thread may run other scripts on other engines and stacks. A host calls this from [`Host::call`](crate::Host::call).
+///
+/// The thread has no host meanwhile, because the running call has taken it.
+pub fn while_suspended<T>(wait: impl FnOnce() -> T) -> T {
+    let counters = [&INSTRUCTIONS, &STEPS, &INTERVAL, &HEAP_BYTES].map(|it| (it, it.get()));
+    let has_exceeded_limit = HAS_EXCEEDED_LIMIT.get();
+    let stop = STOP.take();
+    let result = wait();
+    counters.into_iter().for_each(|(counter, value)| counter.set(value));
+    HAS_EXCEEDED_LIMIT.set(has_exceeded_limit);
+    STOP.set(stop);
+    result
+}
+
 /// Sets the hook of the running coroutine. New coroutines inherit it.
 fn set_hook(lua: &Lua) -> mlua::Result<()> {
     let triggers = HookTriggers::new().every_nth_instruction(INTERVAL.get() as u32);

@@ -35,4 +35,5 @@ mod to_reply;
 pub use engine::{Engine, EngineOptions};
 pub use function_library::{FunctionLibrary, LibraryFunction};
 pub use host::{Host, LogLevel};
+pub use interrupt::while_suspended;
 pub use script::{Script, ScriptFlags, Sha1};

@@ -19,7 +19,7 @@ pub(crate) const MEMBERS: u8 = 3;
 /// Number of objects of each kind in sharded databases, and also in unsharded ones.
 const OBJECTS_PER_KIND: u8 = 3;
 /// Number of objects whose keys are in several slots.
-const SPREAD_OBJECTS: u8 = 16;
+const SPREAD_OBJECTS: u8 = 20;
 
 /// The database whose mode is switched in some runs.
 pub(crate) const SWITCHED_DATABASE: u8 = 15;
@@ -42,6 +42,8 @@ pub(crate) enum ObjectKind {
     Bank,
     /// Several numbers in different slots. Commands use all of them, some of them, or one.
     Spread,
+    /// Several lists in different slots, with pops that wait for all of them, and moves between them.
+    SpreadQueue,
 }
 
 impl ObjectKind {
@@ -56,9 +58,13 @@ impl ObjectKind {
         Self::Stream,
         Self::Bank,
     ];
+
+    fn is_spread(self) -> bool {
+        matches!(self, Self::Spread | Self::SpreadQueue)
+    }
 }
 
-/// One object. All its keys are in one slot, unless it is [spread](ObjectKind::Spread).
+/// One object. All its keys are in one slot, unless it is [spread](ObjectKind::is_spread).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Object {
     pub(crate) kind: ObjectKind,
@@ -78,7 +84,7 @@ impl Object {
             }
         }
         all.extend((0..SPREAD_OBJECTS).map(|number| Self {
-            kind: ObjectKind::Spread,
+            kind: if number % 4 == 3 { ObjectKind::SpreadQueue } else { ObjectKind::Spread },
             database: 0,
             number,
         }));
@@ -93,6 +99,7 @@ impl Object {
             ObjectKind::Queue,
             ObjectKind::Bank,
             ObjectKind::Spread,
+            ObjectKind::SpreadQueue,
         ];
         kinds.map(|kind| Self { kind, database: SWITCHED_DATABASE, number: 0 }).to_vec()
     }
@@ -109,17 +116,12 @@ impl Object {
     /// Returns the object's key, or the prefix of its keys. It is a hash tag only if the database may be sharded.
     pub(crate) fn key(self) -> String {
         let name = format!("{:?}:{}", self.kind, self.number);
-        if self.may_be_sharded() && self.kind != ObjectKind::Spread {
-            format!("{{{name}}}")
-        } else {
-            name
-        }
+        if self.may_be_sharded() && !self.kind.is_spread() { format!("{{{name}}}") } else { name }
     }
 
     /// Returns the slots of the object's keys for each mode that its database may have.
     pub(crate) fn slots(self) -> Vec<Slot> {
-        let members =
-            if self.kind == ObjectKind::Spread { MEMBERS } else { self.may_be_sharded().into() };
+        let members = if self.kind.is_spread() { MEMBERS } else { self.may_be_sharded().into() };
         let sharded =
             (0..members).map(|member| Slot::of_key(format!("{}:{member}", self.key()).as_bytes()));
         let unsharded = Slot::of_database(self.database).filter(|_| self.database != 0);

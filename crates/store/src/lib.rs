@@ -40,7 +40,7 @@ pub use primitives::{ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
     AccessSweep, ChangeKind, CollectionEditor, EffectInputs, Entries, ExpiryProgress,
     ExportProgress, KeyChange, OwnedEntries, ScanRun, ScanStep, ServedCounts, SlotGuard,
-    SlotOwnership, SpilledEntries, WatchToken, WriteStamps, WrongType,
+    SlotOwnership, SpilledEntries, WatchToken, Workspace, WriteStamps, WrongType,
 };
 pub use slot::{DatabaseFlushed, KeySize, split_effects, translate_effects};
 pub use slot::{DefragCursor, DefragStep, DumpDecoder, DumpError, DumpedEntry};

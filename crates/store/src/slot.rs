@@ -45,6 +45,7 @@ mod spill;
 mod stamps;
 mod undo;
 mod watch;
+mod workspace;
 
 pub use access_report::AccessSweep;
 pub use checkout::OwnedEntries;
@@ -62,3 +63,4 @@ pub use scan::{ScanRun, ScanStep};
 pub use spill::{EffectInputs, SpilledEntries};
 pub use stamps::WriteStamps;
 pub use watch::{ChangeKind, KeyChange, WatchToken};
+pub use workspace::Workspace;

@@ -509,25 +509,6 @@ tests:
           - exp_labels: {severity: warning, job: annulet, instance: a}
             exp_annotations: {summary: "a keeps dropping pub/sub messages.", runbook: "docs/reference/runbook.md#annuletmessageslost"}
 
-  - name: "AnnuletShardingRefusals: a single refusal, and one before the first scrape"
-    interval: 1m
-    input_series:
-      - {series: 'annulet_sharding_refusals_total{job="annulet",instance="a"}', values: 0x4 1x60}
-      - {series: 'annulet_sharding_refusals_total{job="annulet",instance="b"}', values: _x30 1x30}
-    alert_rule_test:
-      - {eval_time: 4m, alertname: AnnuletShardingRefusals, exp_alerts: []}
-      - eval_time: 6m
-        alertname: AnnuletShardingRefusals
-        exp_alerts:
-          - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a refused a command because its database is sharded.", runbook: "docs/reference/runbook.md#annuletshardingrefusals"}
-      - {eval_time: 16m, alertname: AnnuletShardingRefusals, exp_alerts: []}
-      - eval_time: 31m
-        alertname: AnnuletShardingRefusals
-        exp_alerts:
-          - exp_labels: {severity: warning, job: annulet, instance: b}
-            exp_annotations: {summary: "b refused a command because its database is sharded.", runbook: "docs/reference/runbook.md#annuletshardingrefusals"}
-
   - name: "AnnuletBackupOverdue: until a backup succeeds, also under another leader"
     interval: 1m
     input_series:

@@ -24,20 +24,15 @@ ADDER = b"for i = 1, math.min(ARGV[1], 999) do redis.call('PFADD', tostring(KEYS
 class Arguments:
     """Fills templates. Each word in small letters is the name of a method here.
 
-    `tag` begins the keys that are used together. `commands` are the templates that `command` and `call` stand for.
+    `commands` are the templates that `command` stands for. No key has a hash tag, so those of one command are usually on several nodes.
     """
 
-    def __init__(self, source, commands, tag):
+    def __init__(self, source, commands):
         self.random = source
         self.commands = commands
-        self.tag = tag
         self.names = sorted({template[0] for template in commands})
         self.last_key = self.last_script = b""
         self.last_ms = 1
-        # Whether all keys begin with the tag.
-        self.in_one_slot = False
-        # Whether the command is outside of a transaction, so that its collections may be in any slot.
-        self.is_alone = False
 
     def fill(self, template):
         """A command in this template."""
@@ -57,11 +52,6 @@ class Arguments:
     def words_for(self, part):
         if part == "command":
             return self.fill(self.random.choice(self.commands))
-        if part == "call":
-            before, self.in_one_slot = self.in_one_slot, True
-            words = self.fill(self.random.choice(self.commands))
-            self.in_one_slot = before
-            return words
         return [getattr(self, part)() if part.islower() and hasattr(self, part) else part.encode()]
 
     def often(self, usual, edges, one_in=12):
@@ -75,21 +65,19 @@ class Arguments:
     # Keys.
 
     def key(self):
-        """The key of a string, in any slot."""
-        if self.in_one_slot or self.random.randrange(3) == 0:
-            return self.tagged()
+        """The key of a string."""
+        if self.random.randrange(3) == 0:
+            return self.digit_key()
         return self.chosen(self.often(b"k%d" % self.random.randrange(12), NAMES))
 
-    def tagged(self):
-        return self.chosen(self.tag + self.often(b"%d" % self.random.randrange(8), NAMES))
+    def digit_key(self):
+        return self.chosen(self.often(b"%d" % self.random.randrange(8), NAMES))
 
     def of_type(self, name):
         """One of a few keys for values of one type; rarely another."""
         if self.random.randrange(60) == 0:
-            return self.tagged()
-        if self.tag and self.is_alone and not self.in_one_slot and self.random.randrange(3) == 0:
-            return self.chosen(b"%s%d" % (name, self.random.randrange(2)))
-        return self.chosen(b"%s%s%d" % (self.tag, name, self.random.randrange(3)))
+            return self.digit_key()
+        return self.chosen(b"%s%d" % (name, self.random.randrange(3)))
 
     def hash(self):
         return self.of_type(b"hash")
@@ -108,14 +96,14 @@ class Arguments:
 
     def rising(self):
         """Returns the key of a sorted set whose scores rise with its members."""
-        return self.tag + b"rising"
+        return b"rising"
 
     def stream(self):
         return self.of_type(b"stream")
 
     def clock(self):
         """A stream whose ids are times, so that nothing but its newest id is asked for."""
-        return self.tag + b"clock"
+        return b"clock"
 
     def numbers(self):
         return self.of_type(b"numbers")
@@ -130,11 +118,7 @@ class Arguments:
         return self.of_type(b"places")
 
     def any(self):
-        return self.random.choice((self.tagged, self.hash, self.list, self.set, self.sorted, self.stream))()
-
-    def slot(self):
-        """A key that names the slot of those with the tag."""
-        return self.tag or b"any"
+        return self.random.choice((self.digit_key, self.hash, self.list, self.set, self.sorted, self.stream))()
 
     def same(self):
         return self.last_key
@@ -180,11 +164,11 @@ class Arguments:
         return b"%d" % self.random.randrange(8)
 
     def strings(self):
-        """The pattern of `tagged` keys, of which some are strings."""
-        return self.tag + b"*"
+        """The pattern of `digit_key` keys, of which some are strings."""
+        return b"*"
 
     def fields(self):
-        return self.tag + b"hash*->n0"
+        return b"hash*->n0"
 
     # Streams.
 

@@ -22,7 +22,7 @@ READ_BY_C = re.compile(rb"\(?([-+]?0x|\s).*", re.DOTALL)
 NO_CLIENT = b"987654321"
 
 
-def is_comparable(command, is_in_template, sharded_databases):
+def is_comparable(command, is_in_template):
     """Whether the comparison can go on after a command. `is_in_template`: others of the same template come before or after it."""
     is_alone = nested_commands.called(command) is command and not is_in_template
     command = nested_commands.called(command)
@@ -71,7 +71,7 @@ def is_comparable(command, is_in_template, sharded_databases):
         case [b"msetex", *rest] if PAST_DEADLINE.search(b" ".join(rest)):
             # annulet removes the keys at once, as for SET; the other servers store them and expire them a moment later.
             return False
-        case [b"msetex", _, *rest] if not is_alone and len(set(rest[::2])) < len(rest[::2]):
+        case [b"msetex", _, *rest] | [b"mset" | b"msetnx", *rest] if not is_alone and len(set(rest[::2])) < len(rest[::2]):
             # A key that is named twice has one event, and the rule for that does not see into a transaction.
             return False
         case [b"set" | b"msetex" | b"getex" | b"hgetex" | b"hsetex", *rest]:
@@ -81,17 +81,14 @@ def is_comparable(command, is_in_template, sharded_databases):
                 for option, number in options
             )
         case [b"sort" | b"sort_ro", _, *rest]:
-            # Patterns of keys in other slots are refused by annulet alone, and texts that C takes for numbers by Valkey 9.
-            is_in_slot = sharded_databases == "none" or all(b"*" not in word or word.startswith(b"{t}") for word in rest)
-            return is_in_slot and (b"store" not in rest or b"alpha" in rest)
+            # Valkey 9 refuses texts that C takes for numbers.
+            return b"store" not in rest or b"alpha" in rest
         case [b"lset", _, index, *_]:
             # Redis takes the last 32 bits of an index, and so finds an element.
             return len(index) < 10
-        case [b"move" | b"flushall", *_]:
-            # A transaction or a script cannot span two databases if one of them is unsharded.
-            return is_alone or sharded_databases == "all"
-        case [b"copy", *rest]:
-            return is_alone or sharded_databases == "all" or b"db" not in rest
+        case [b"flushall", *_]:
+            # annulet refuses it in a transaction or a script.
+            return is_alone
     return True
 
 

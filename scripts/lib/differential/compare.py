@@ -7,11 +7,6 @@ from .. import Failed, resp
 
 SHOWN_BYTES_MAX = 400
 TEXT_COMPARED = 128
-# Begin the reply to a command whose keys are in several slots, in a sharded database.
-CROSS_SLOT = (b"-CROSSSLOT", b"-ERR BY option of SORT denied in cluster", b"-ERR GET option of SORT denied in cluster")
-# These commands take keys of any slots, so such a reply is a difference.
-READ_ACROSS_SLOTS = set(b"""SINTER SINTERCARD SINTERSTORE SUNION SUNIONSTORE SDIFF SDIFFSTORE ZINTER ZINTERCARD ZINTERSTORE ZUNION
-    ZUNIONSTORE ZDIFF ZDIFFSTORE ZRANGESTORE GEOSEARCHSTORE PFCOUNT PFMERGE BITOP COPY LCS""".split())
 
 
 class ClientPair:
@@ -25,16 +20,8 @@ class ClientPair:
             connection.call(b"FLUSHALL")
 
     def exchange(self, connection, commands):
-        """The replies of both to a pipeline of commands.
-
-        The oracle gets no command that annulet has rightly refused for its slots: it would change its data and not ours.
-        """
-        ours = pipeline(self.annulet[connection], commands)
-        is_taken = [not reply.startswith(CROSS_SLOT) or command[0].upper() in READ_ACROSS_SLOTS
-                    for command, reply in zip(commands, ours, strict=True)]
-        taken = [command for command, taken in zip(commands, is_taken, strict=True) if taken]
-        theirs = iter(pipeline(self.oracle[connection], taken))
-        return ours, [next(theirs) if taken else reply for reply, taken in zip(ours, is_taken, strict=True)]
+        """The replies of both to a pipeline of commands."""
+        return pipeline(self.annulet[connection], commands), pipeline(self.oracle[connection], commands)
 
     def close(self):
         for connection in self.annulet + self.oracle:

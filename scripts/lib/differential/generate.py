@@ -23,16 +23,15 @@ BROKEN_ONE_IN = 16
 class CommandGenerator:
     """An endless stream of batches."""
 
-    def __init__(self, seed, only, connections, others=(), sharded_databases="0", oracle_name=None):
+    def __init__(self, seed, only, connections, others=(), oracle_name=None):
         self.random = random.Random(seed)
         self.connections = connections
-        self.sharded_databases = sharded_databases
         weights = {only: 1} if only else WEIGHTS
         pairs = [(template, weight) for group, weight in weights.items() for template in grammar.load(group, oracle_name)]
         pairs += [([command], OTHERS_WEIGHT) for command in others]
         self.templates, self.weights = zip(*pairs, strict=True)
         inside = [template[0] for group in INSIDE for template in grammar.load(group, oracle_name)]
-        self.arguments = Arguments(self.random, inside, b"" if sharded_databases == "none" else b"{t}")
+        self.arguments = Arguments(self.random, inside)
         self.begin()
 
     def begin(self):
@@ -57,12 +56,11 @@ class CommandGenerator:
         while len(batch) < length:
             [template] = self.random.choices(self.templates, self.weights)
             commands = [self.command(command, len(template) == 1) for command in template]
-            if all(command_filter.is_comparable(command, len(template) > 1, self.sharded_databases) for command in commands):
+            if all(command_filter.is_comparable(command, len(template) > 1) for command in commands):
                 batch += commands
         return batch
 
     def command(self, template, is_alone):
-        self.arguments.is_alone = is_alone
         words = self.arguments.fill(template)
         if is_alone and self.random.randrange(BROKEN_ONE_IN) == 0:
             words = self.broken(words)

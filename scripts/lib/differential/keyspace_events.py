@@ -1,10 +1,10 @@
-"""Compares keyspace notifications instead of replies: what each command publishes about its keys, in order."""
+"""Compares keyspace notifications instead of replies: what each command publishes about each of its keys, in order."""
 from . import compare
 from .. import resp
 
 SETTING = b"notify-keyspace-events"
-# The event of this key shows that all earlier ones have arrived.
-LAST_KEY = b"\x00last"
+# The event of such a key shows that all earlier ones of its node have arrived. Each node has some of them.
+LAST_KEYS = [b"\x00last%d" % number for number in range(12)]
 
 
 class SubscriberPair(compare.ClientPair):
@@ -21,8 +21,8 @@ class SubscriberPair(compare.ClientPair):
         for command in commands:
             super().exchange(connection, [command])
             for (end, subscriber), events in zip(self.ends, (ours, theirs), strict=True):
-                end.call(b"SET", LAST_KEY, b"")
-                found = list(events_until_last(subscriber))
+                end.pipeline([[b"SET", key, b""] for key in LAST_KEYS])
+                found = [message for _, message in sorted(events_until_last(subscriber), key=lambda event: event[0])]
                 events.append(b"*%d\r\n" % len(found) + b"".join(found))
         return ours, theirs
 
@@ -42,11 +42,12 @@ def subscriber(port):
 
 
 def events_until_last(subscriber):
-    """The messages that have come, each as a string of the channel and the text."""
-    while True:
+    """The messages that have come, each as its key and a string of the channel and the text."""
+    missing = set(LAST_KEYS)
+    while missing:
         _, _, channel, text = resp.decode(subscriber.reply())
-        if text == LAST_KEY:
-            return
-        if not channel.endswith(LAST_KEY):
+        key = text if channel.startswith(b"__keyevent") else channel.partition(b":")[2]
+        missing.discard(text)
+        if key not in LAST_KEYS:
             message = channel + b" " + text
-            yield b"$%d\r\n%s\r\n" % (len(message), message)
+            yield key, b"$%d\r\n%s\r\n" % (len(message), message)

@@ -33,7 +33,7 @@ class CommandFilter(unittest.TestCase):
             ((b"SPOP", b"k"), False),
             ((b"MULTI",), False),
         ]:
-            self.assertEqual(command_filter.is_comparable(command, False, "0"), expected, command)
+            self.assertEqual(command_filter.is_comparable(command, False), expected, command)
 
 
 class KnownDifferences(unittest.TestCase):

@@ -228,10 +228,10 @@ def _check_import(cluster):
     # Debian's redis-check-rdb acts as the server when it is called by that name.
     redis.shell("ln -s /usr/bin/redis-check-rdb redis-server; ./redis-server --protected-mode no --daemonize yes")
     redis.write_keys("redis-cli")
-    server.shell(f"{check_source.strip()} --duration 1")
+    server.shell(check_source.strip())
     # One key reaches Redis after the snapshot. Job control lets a background process receive SIGINT.
     server.shell(f"""set -m
-        {start_import.strip()} --duration 1 >import.log 2>&1 &
+        {start_import.strip()} >import.log 2>&1 &
         trap 'cat import.log' EXIT
         until grep -q 'lag ' import.log; do kill -0 $!; sleep 0.2; done
         redis-cli -h {redis.address} set late imported

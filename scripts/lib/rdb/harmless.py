@@ -4,7 +4,6 @@ import signal
 import socket
 
 from ..processes import free_port
-from .check import watch
 from .setup import PATIENCE_S, ended, expect, finish, until
 
 
@@ -33,11 +32,10 @@ def source_failover(setup):
 
 
 def full_source(setup):
-    """A source without room gets no replication backlog and no MONITOR, and a check ends when its output piles up."""
+    """A source without room gets no replication backlog."""
     source = setup.redis("--maxmemory", "20mb", "--repl-backlog-size", "30mb")
     source.query("SET", "a", 1)
     setup.run("import", source.url, fails_with=["repl-backlog-size", "--allow-source-evictions"])
-    setup.run("import", source.url, "--check", fails_with=["MONITOR could make it evict"])
     idle_bytes = int(source.info()["used_memory"])
 
     def expect_refusal(room_mib):
@@ -62,18 +60,6 @@ def full_source(setup):
     setup.run("import", source.url, "--once", "--flush")
     source.query("CONFIG", "SET", "maxmemory", 1)
     setup.run("import", source.url, "--flush", fails_with=["--allow-source-evictions"])
-
-    # The source itself disconnects a check that reads nothing, as on a broken link.
-    source.query("CONFIG", "SET", "maxmemory", "60mb", "repl-backlog-size", "1mb")
-    process, value = watch(setup, source.url), random.Random(1).randbytes(100_000)
-    process.send_signal(signal.SIGSTOP)
-    until("the check is disconnected", lambda: source.query("SET", "a", value) and b"subscribe" not in source.query("CLIENT", "LIST"))
-    process.send_signal(signal.SIGCONT)
-    ended(process, "run the check again")
-
-    process = watch(setup, source.url)
-    source.query("SETRANGE", "large", 20 << 20, "x")
-    ended(process, "the check has stopped")
 
 
 def dropped_import(setup):

@@ -476,8 +476,8 @@ def large_data(setup):
 
 
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
-         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check,
-         check.proposed_modes, settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences,
+         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.lacking_commands,
+         settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences,
          export.live_export, export.followed_changes, export.export_refusals, aof.append_only_directory, aof.append_only_faults,
          harmless.source_failover, harmless.full_source, harmless.dropped_import]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,

@@ -240,17 +240,6 @@ groups:
           summary: "{{ $labels.instance }} keeps dropping pub/sub messages."
           runbook: docs/reference/runbook.md#annuletmessageslost
 
-      # One refusal is enough, because a worker may exit after it. increase() would miss a refusal before the first scrape.
-      - alert: AnnuletShardingRefusals
-        expr: |
-          last_over_time(annulet_sharding_refusals_total{job="annulet"}[5m]) > 0
-          unless last_over_time(annulet_sharding_refusals_total{job="annulet"}[5m])
-            == last_over_time(annulet_sharding_refusals_total{job="annulet"}[1h] offset 10m)
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} refused a command because its database is sharded."
-          runbook: docs/reference/runbook.md#annuletshardingrefusals
-
       - alert: AnnuletBackupOverdue
         expr: max by (job, namespace) (annulet_cluster_backup_overdue{job="annulet"}) == 1
         for: 30m

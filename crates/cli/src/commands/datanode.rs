@@ -6,7 +6,6 @@ use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
 use annulet_net::tls::ClientAuth;
 use annulet_net::{clock, process};
-use annulet_ring::{DATABASES, ShardedDatabases};
 
 use crate::args::DatanodeArgs;
 use crate::config::{self, DataNodeSettings};
@@ -163,19 +162,15 @@ fn banner(node: &DataNode, config: &Config) -> String {
         "" => "Ctrl-C or SIGTERM".to_owned(),
         address => format!("telnet {}, then k", address.replace(':', " ")),
     };
-    let ports = client_ports(addresses, node.sharded_databases(), config);
+    let ports = client_ports(addresses, config);
     format!("annulet DataNode {} is open\n{ports}to drain it: {drain}", addresses.client)
 }
 
 /// Returns one line for each client port that is open: how to connect, and which applications it suits.
-pub(super) fn client_ports(
-    addresses: &Addresses,
-    sharded: ShardedDatabases,
-    config: &Config,
-) -> String {
+pub(super) fn client_ports(addresses: &Addresses, config: &Config) -> String {
     let line = |name: &str, address: &str, flag: &str, suits: &str| match address {
         "" => String::new(),
-        _ => format!("  {name:<14}  {}{flag:<6}  {suits}\n", redis_cli(address)),
+        _ => format!("  {name:<14}  {}{flag:<3}  {suits}\n", redis_cli(address)),
     };
     let tls = config.tls_ca_cert_file.as_ref().map_or_else(String::new, |ca| {
         let is_mutual = config.tls_auth_clients == ClientAuth::Required;
@@ -183,16 +178,8 @@ pub(super) fn client_ports(
         format!("  all with TLS    add --tls --cacert {}{identity}\n", ca.display())
     });
     let Addresses { client, cluster, sentinel, .. } = addresses;
-    let first_database = |is_sharded: bool, suits: &str| {
-        let number = (0..DATABASES).find(|number| sharded.contains(*number) == is_sharded);
-        number.map_or_else(String::new, |number| {
-            let flag = if number == 0 { String::new() } else { format!(" -n {number}") };
-            line(&format!("database {number}"), client, &flag, suits)
-        })
-    };
     let master = &config.sentinel_master_name;
-    first_database(true, "sharded: for caches and sessions, spread over all nodes")
-        + &first_database(false, "unsharded: for job queues, locks, scripts and transactions")
+    line("client port", client, "", "for any Redis client")
         + &line("cluster port", cluster, " -c", "for Redis Cluster clients")
         + &line(
             "Sentinel port",

@@ -10,7 +10,6 @@ use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::{Config as NameNodeConfig, MemoryStore, MetaStore, NameNode, RedbStore};
 use annulet_net::settings::SettingsTable;
 use annulet_net::tcp;
-use annulet_ring::ShardedDatabases;
 use futures_util::stream::{FuturesUnordered, StreamExt, TryStreamExt};
 
 use super::datanode::{client_ports, unsynced_error};
@@ -192,7 +191,7 @@ async fn announce_when_open(
         return cannot_start(error);
     }
     if let Some(first) = nodes.first() {
-        let mut text = banner(cluster, first.addresses(), first.sharded_databases(), &program());
+        let mut text = banner(cluster, first.addresses(), &program());
         text.extend(dashboard_url.map(|url| format!("  dashboard   {url}\n")));
         announce(&text);
     }
@@ -253,12 +252,7 @@ fn shifted(address: &str, distance: u16) -> String {
 }
 
 /// Returns the start message. `addresses` are those of the first node.
-fn banner(
-    cluster: &DevCluster,
-    addresses: &Addresses,
-    sharded: ShardedDatabases,
-    annulet: &str,
-) -> String {
+fn banner(cluster: &DevCluster, addresses: &Addresses, annulet: &str) -> String {
     let common = &cluster.common;
     let namenode = cluster.namenode_address();
     let first = cluster.port;
@@ -309,7 +303,7 @@ fn banner(
          \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}{tls}{rules}\n\
          \x20 drain one   {drain}\n\
          \x20 look at it  {annulet} status --namenode {namenode}{tls}    (also nodes, ring, watch)\n{credentials}",
-        client_ports(addresses, sharded, common),
+        client_ports(addresses, common),
     )
 }
 
@@ -322,11 +316,10 @@ mod tests {
         let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
         let addresses = config.resolve().expect("usable").announce;
         let cluster = DevCluster::new(3, config).expect("usable");
-        let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
+        let text = banner(&cluster, &addresses, "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",
-            "database 0      redis-cli -p 8001        sharded: for caches",
-            "database 1      redis-cli -p 8001 -n 1   unsharded: for job queues",
+            "client port     redis-cli -p 8001     for any Redis client",
             "annulet datanode --listen 127.0.0.1:8004 --namenode 127.0.0.1:8000\n",
             "telnet 127.0.0.1 8303 ",
         ] {
@@ -343,7 +336,7 @@ mod tests {
         };
         let addresses = config.resolve().expect("usable").announce;
         let cluster = DevCluster::new(1, config).expect("usable");
-        let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
+        let text = banner(&cluster, &addresses, "annulet");
         assert!(
             text.contains(" --maxmemory-policy allkeys-lfu --unsharded-maxmemory-policy noeviction --data-dir d/added-7002\n"),
             "{text}"

@@ -76,13 +76,6 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     let node = &args.load.node;
     let mut target = connect_target(args).await?;
     let primaries = source.clone().primaries().await?;
-    let mut proposal = None;
-    if let Some(duration_s) = args.duration {
-        proposal =
-            import_check::propose_modes(primaries.clone(), duration_s, &target, stop).await?;
-        // During the check, the cluster may have got keys, or may have closed the idle connection.
-        target = connect_target(args).await?;
-    }
     for source in &primaries {
         check_source(source, args).await?;
     }
@@ -116,8 +109,7 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     let Import { mut target, report, progress, .. } = import;
     drop(progress);
     let counts = deadlines::resume(node, &mut target, counts).await?;
-    // The user is about to start the application, and the first proposal may be hours old.
-    let summary = proposal.unwrap_or_default() + &target.summary("imported", &counts);
+    let summary = target.summary("imported", &counts);
     output::print(&(summary + &load::skipped_note(report.unsupported)))
 }
 

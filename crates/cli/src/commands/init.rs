@@ -6,27 +6,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use annulet_net::random;
-use annulet_ring::ShardedDatabases;
 
 use crate::args::{ClusterFilesArgs, InitArgs};
 use crate::certificates::{CertificateKey, NODE_DAYS};
 use crate::config::{ClusterConfig, FILE_NAME, check_hosts, check_names, with_port};
 use crate::error::{CliError, CliResult, cannot_write};
-use crate::output::{ask, print};
-
-const QUESTION: &str = "What will you keep in database 0?
-  1  A pure cache. Its keys are spread over all machines, and any key may be evicted when memory is full (allkeys-lru).
-  2  Job queues, locks, or other data that needs a single Redis. It stays on one machine, with a replica on another.
-  3  A cache beside keys that must stay. All keys are spread, and only those with an expiry time may be evicted (volatile-lru).
-You can switch later without downtime. Enter 1, 2 or 3:";
-
-/// What the user has chosen for the databases of the new cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct DatabaseChoice {
-    sharded: ShardedDatabases,
-    /// Whether any key of a sharded database may be evicted.
-    is_pure_cache: bool,
-}
+use crate::output::print;
 
 pub(crate) fn run(args: &InitArgs) -> CliResult {
     let InitArgs { hosts, files: ClusterFilesArgs { dir, name, .. }, .. } = args;
@@ -62,13 +47,7 @@ pub(crate) fn run(args: &InitArgs) -> CliResult {
             path.display()
         )));
     }
-    let choice = match args.sharded_databases {
-        None if !args.pure_cache => ask_for_choice()?,
-        sharded => {
-            DatabaseChoice { sharded: sharded.unwrap_or_default(), is_pure_cache: args.pure_cache }
-        }
-    };
-    files[0].1 = config_file(args, choice);
+    files[0].1 = config_file(args);
     write_all(dir, &files)?;
     let config = ClusterConfig::load(&files[0].0)?;
     print(&next_steps(&config, dir, (!args.no_tls).then_some(ca_key_file.as_path())))
@@ -86,38 +65,15 @@ pub(super) fn ca_key_file(args: &ClusterFilesArgs) -> CliResult<PathBuf> {
     }
 }
 
-fn ask_for_choice() -> CliResult<DatabaseChoice> {
-    let mut question = QUESTION;
-    loop {
-        let (list, is_pure_cache) = match ask(question).as_deref() {
-            Some("1") => ("0", true),
-            Some("2") => ("none", false),
-            Some("3") => ("0", false),
-            Some(_) => {
-                question = "Enter 1, 2 or 3:";
-                continue;
-            }
-            None => {
-                return Err(CliError::Usage(
-                    "add \"--pure-cache\" if any key of database 0 may be evicted, \"--sharded-databases 0\" if only keys with an expiry time may, or \"--sharded-databases none\" if it must behave like a single Redis".to_owned(),
-                ));
-            }
-        };
-        return Ok(DatabaseChoice { sharded: list.parse().expect("a valid list"), is_pure_cache });
-    }
-}
-
 /// Returns a list of hosts in TOML.
 pub(super) fn toml_list(hosts: &[String]) -> String {
     toml::Value::from(hosts.to_vec()).to_string()
 }
 
-fn config_file(
-    args: &InitArgs,
-    DatabaseChoice { sharded, is_pure_cache }: DatabaseChoice,
-) -> String {
+fn config_file(args: &InitArgs) -> String {
     // The default is not written, because a setting in the file would undo a CONFIG SET at the next start.
-    let comment = if is_pure_cache { "" } else { "# " };
+    let sharded = args.sharded_databases.unwrap_or_default();
+    let comment = if args.pure_cache { "" } else { "# " };
     let hosts = toml_list(&args.hosts);
     let data_dir = toml::Value::from(&*args.data_dir);
     let replicas = usize::from(args.hosts.len() > 1);

@@ -11,7 +11,7 @@ use super::StopRequest;
 use super::args::LoadArgs;
 use super::compression::CompressionPacer;
 use super::load::{self, CheckReport};
-use super::replay::{ReplayAction, ReplayStep, ReplayTranslator, has_foreign_pattern};
+use super::replay::{ReplayAction, ReplayStep, ReplayTranslator};
 use super::skipped_keys::SkippedKeys;
 use super::target::{Target, describe};
 use crate::error::{CliError, CliResult};
@@ -62,7 +62,7 @@ pub(crate) fn check_commands(
                     }
                     ReplayAction::Write { db, requests, .. } => {
                         for request in &requests {
-                            let slots = check_request(request, db, target).map_err(refused)?;
+                            let slots = check_request(request).map_err(refused)?;
                             used_slots.extend(slots.into_iter().map(|slot| (db, slot)));
                         }
                     }
@@ -74,8 +74,8 @@ pub(crate) fn check_commands(
     check_disjoint(sources, report)
 }
 
-/// Returns the slots of the keys of a request. Fails if the request is not about keys, or if the database `db` would refuse it.
-fn check_request(request: &CommandArgs<'_>, db: u8, target: &Target) -> Result<Vec<Slot>, String> {
+/// Returns the slots of the keys of a request. Fails if the request is not about keys.
+fn check_request(request: &CommandArgs<'_>) -> Result<Vec<Slot>, String> {
     let owned = OwnedArgs::from_iter(request);
     let args = owned.as_args();
     let spec = resolve(args).map_err(|_| "annulet has no such command with these arguments")?;
@@ -85,18 +85,7 @@ fn check_request(request: &CommandArgs<'_>, db: u8, target: &Target) -> Result<V
     if !uses_keys && !is_for_scripts || matches!(spec.run, Run::Blocking(_)) {
         return Err("Redis writes no such command to an append-only file".to_owned());
     }
-    let slots = Vec::from_iter(spec.keys.positions(args).map(|at| Slot::of_key(args.at(at))));
-    let takes_any_keys = matches!(spec.run, Run::Split { .. }) || spec.reads_across_slots();
-    let is_in_slot = |key: &[u8]| slots.first() == Some(&Slot::of_key(key));
-    let crosses_slots = !takes_any_keys && slots.iter().any(|it| *it != slots[0]);
-    if target.sharded.contains(db)
-        && (crosses_slots || has_foreign_pattern(spec, &owned, is_in_slot))
-    {
-        return Err(format!(
-            "its keys are in different slots, and database {db} is sharded; run \"annulet unshard {db}\" before the restore, and \"annulet shard {db}\" after it"
-        ));
-    }
-    Ok(slots)
+    Ok(spec.keys.positions(args).map(|at| Slot::of_key(args.at(at))).collect())
 }
 
 /// Fails if the commands of a source may change the keys of another source. Their number would not show that, as it does for snapshots.

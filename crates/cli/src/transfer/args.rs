@@ -86,15 +86,15 @@ pub(crate) struct ImportArgs {
     /// Finish after the first copy, without waiting for Ctrl-C
     #[arg(long)]
     pub(crate) once: bool,
-    /// Copy nothing: watch the source's commands, and report which databases can be sharded. Needs no annulet cluster. Uses MONITOR, which slows the source
+    /// Copy nothing: report which commands, modules and databases of the source annulet lacks. Reads only INFO, and needs no annulet cluster
     #[arg(long, conflicts_with_all = ["once", "flush", "allow_source_evictions"])]
     pub(crate) check: bool,
     /// Begin to copy at once, which is the default
     #[arg(long, hide = true, conflicts_with_all = ["check", "duration"])]
     skip_check: bool,
-    /// How long the check watches the source [default: 60]. Without --check, the import runs the check first, and proposes which databases to shard or unshard
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) duration: Option<u64>,
+    /// Has no effect, because the check takes no time
+    #[arg(long, hide = true, value_name = "SECONDS")]
+    duration: Option<u64>,
     /// Import even if the source is at its maxmemory, or has no room for a replication backlog. A full cache then evicts up to repl-backlog-size of its keys, and other sources refuse writes
     #[arg(long)]
     pub(crate) allow_source_evictions: bool,

@@ -3,8 +3,8 @@
 use std::io::{self, BufRead, ErrorKind, Read, Take};
 
 use annulet_commands::{
-    CommandArgs, Flags, Keys, OwnedArgs, RestorePlan, Run, Spec, find, has_idempotent_ids,
-    is_module_command, is_sort_pattern_local, resolve,
+    CommandArgs, Flags, OwnedArgs, RestorePlan, Run, Spec, find, has_idempotent_ids,
+    is_module_command, resolve,
 };
 use annulet_net::clock;
 
@@ -184,21 +184,6 @@ fn is_for_skipped_key(
         return Ok(has_skipped_key);
     }
     Ok(false)
-}
-
-/// Returns whether a command is a SORT with a BY or GET pattern that may lead to a key for which `is_in_slot` is false.
-pub(crate) fn has_foreign_pattern(
-    spec: &Spec,
-    args: &OwnedArgs,
-    is_in_slot: impl Fn(&[u8]) -> bool,
-) -> bool {
-    let args = args.as_args();
-    let mut options = args.iter().zip(args.iter().skip(1)).skip(2);
-    matches!(spec.keys, Keys::Sort { .. })
-        && options.any(|(option, pattern)| {
-            (option.eq_ignore_ascii_case(b"BY") || option.eq_ignore_ascii_case(b"GET"))
-                && !is_sort_pattern_local(pattern, &is_in_slot)
-        })
 }
 
 /// Removes the option IDMP or IDMPAUTO from an XADD, and returns whether it had one.

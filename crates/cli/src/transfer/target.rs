@@ -154,13 +154,7 @@ impl Target {
                 )));
             }
             let Value::Error(error) = reply else { continue };
-            let advice = match &*error.code {
-                "OOM" => "; add nodes or raise maxmemory",
-                "CROSSSLOT" => {
-                    "; run \"annulet unshard\" first, or import into an unsharded database, as with --db 0:1"
-                }
-                _ => "",
-            };
+            let advice = if error.code == "OOM" { "; add nodes or raise maxmemory" } else { "" };
             let outcome = if error.code == "INDETERMINATE" {
                 "does not know the outcome of"
             } else {

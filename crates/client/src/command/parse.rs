@@ -70,12 +70,7 @@ impl Command {
         let access = if known.writes { Access::Write } else { Access::Read };
         // Commands without an owner, such as DBSIZE and PUBLISH, take the same route in both modes.
         let database = database.filter(|_| !matches!(known.route, Route::Whole | Route::Anywhere));
-        let slot = match (self.slot(known.keys, database), known.route) {
-            (Err(_), Route::OwnerOrClientPort) if has_client_port() => {
-                return Ok(CommandRequests::One(Target::Any(Port::Client), self.encode(access)));
-            }
-            (slot, _) => slot?,
-        };
+        let (slot, is_spread) = self.slot(known.keys, database);
         if let Some(timeout_argument) = self.timeout_argument(known) {
             let timeout = self.blocking_timeout(timeout_argument);
             let reads_from_end = known.name == "xread"
@@ -87,6 +82,8 @@ impl Command {
         let is_pubsub =
             || matches!(known.name.split('|').next(), Some("publish" | "spublish" | "pubsub"));
         let target = match (known.route, slot) {
+            _ if is_spread && has_client_port() => Target::Any(Port::Client),
+            _ if is_spread => return Err(Error::CrossSlot { command: self.name() }),
             // A cluster port takes a repeated change of functions for a success, and shows only its own running function.
             (Route::Anywhere, _) if known.name.starts_with("function") && has_client_port() => {
                 Target::Any(Port::Client)

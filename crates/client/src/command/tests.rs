@@ -63,17 +63,11 @@ fn commands_that_work_across_slots_go_to_a_client_port() {
     assert_eq!(target("SINTER a b"), (Target::Any(Port::Client), Access::Read));
     assert_eq!(target("MGET a b"), (Target::Any(Port::Client), Access::Read));
     assert_eq!(target("MSET a 1 b 2"), (Target::Any(Port::Client), Access::Write));
-    assert_eq!(target("COPY a b"), (Target::Any(Port::Client), Access::Write));
+    for text in ["COPY a b", "RENAME a b", "MSETNX a 1 b 2", "SMOVE a b m", "EVAL script 2 a b"] {
+        assert_eq!(target(text), (Target::Any(Port::Client), Access::Write), "{text}");
+    }
     let without_port = command("SINTER a b").into_requests(None, || false);
     assert!(matches!(without_port, Err(Error::CrossSlot { .. })));
-}
-
-#[test]
-fn keys_in_several_slots_are_refused_unless_a_client_port_takes_them() {
-    for text in ["RENAME a b", "MSETNX a 1 b 2", "SMOVE a b m", "EVAL script 2 a b"] {
-        let error = command(text).into_requests(None, || true).expect_err(text);
-        assert!(matches!(error, Error::CrossSlot { .. }), "{text}: {error}");
-    }
 }
 
 #[test]

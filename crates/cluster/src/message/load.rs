@@ -70,9 +70,6 @@ pub struct Load {
     pub databases: Vec<DatabaseLoad>,
     /// Whether keys that the eviction policies may keep take nearly all of the memory limit.
     pub is_full: bool,
-    /// For each database, the latest command of the node's clients that was refused because the database is sharded, if that is recent.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub sharding_refusals: Vec<ShardingRefusal>,
     /// A slot that has the decisions of transactions and does not answer, so that keys of the node stay locked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silent_anchor: Option<u16>,
@@ -216,29 +213,4 @@ pub struct RecentErrors {
     pub count: u64,
     /// Seconds since the latest reply.
     pub seconds_ago: u64,
-}
-
-/// The latest command that was refused because its database is sharded. It names no key and no value.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ShardingRefusal {
-    /// The number of the database.
-    pub db: u8,
-    /// The name of the command, as in `RENAME`. If a script has called it, as in `SCAN in EVALSHA`.
-    pub command: String,
-    /// The client's address, name and library in printable ASCII, as in `10.0.0.7:51234 name=worker lib-name=redis-py`.
-    pub client: String,
-    /// Number of requests with a refused command in this database. It starts again after ten minutes without one.
-    pub count: u64,
-    /// Seconds since the command was refused.
-    pub seconds_ago: u64,
-}
-
-impl ShardingRefusal {
-    /// Returns what the user can do about the refusal.
-    pub fn remedy(&self) -> String {
-        format!(
-            "run \"annulet unshard {}\", which keeps the keys, or name all keys and give them one {{hash tag}}",
-            self.db
-        )
-    }
 }

@@ -29,10 +29,6 @@ pub struct Measurement {
     /// The member's eviction policy for the new mode, if the database is a cache and that policy keeps keys that are evictable now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeping_policy: Option<String>,
-    /// A recent command of the member's clients that a sharded database would refuse, or would not run atomically.
-    pub cross_slot_command: Option<String>,
-    /// Whether the member's clients have recently run scripts in the database, if it is unsharded.
-    pub has_run_scripts: bool,
     /// The memory of the member.
     pub capacity: NodeCapacity,
 }
@@ -110,16 +106,6 @@ pub(crate) fn check_capacity(
         warnings.push(format!(
             "Database {db} stops evicting keys that it may evict now, because {setting} is {policy}. A full node would refuse writes with OOM instead."
         ));
-    }
-    if let Some(command) = members.values().find_map(|it| it.cross_slot_command.as_ref()) {
-        warnings.push(format!(
-            "A client has recently sent {command} with keys of several slots. A sharded database refuses such a request, usually with CROSSSLOT, or does not run it atomically."
-        ));
-    } else if members.values().any(|it| it.has_run_scripts) {
-        warnings.push(
-            "Clients have recently run scripts. In a sharded database, a script fails with CROSSSLOT if it uses a key outside the slot of its KEYS."
-                .to_owned(),
-        );
     }
     for (id, Measurement { capacity, .. }) in members {
         let old = sum(&|it| it.old_bytes.get(*id).copied().unwrap_or(0));

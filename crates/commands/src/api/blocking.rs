@@ -1,7 +1,10 @@
 //! What blocking commands wait for.
 
-use annulet_resp::Args;
+use annulet_resp::encoded::is_null;
+use annulet_resp::{Args, Reply, Version};
+use annulet_store::Entries;
 use annulet_store::value::Type;
+use bytes::BytesMut;
 
 use crate::api::context::Context;
 use crate::api::spec::{BlockingSpec, Run, Spec};
@@ -32,6 +35,35 @@ impl Spec {
     pub fn takes_awaited(&self) -> bool {
         let Run::Blocking(BlockingSpec { awaits, .. }) = self.run else { return false };
         self.is_write() && awaits != WakeCondition::Change
+    }
+
+    /// Returns how many requests like this one, which waits for one key, would get a reply now. The key does not change.
+    pub fn available(&self, cx: &mut Context<'_>, args: Args<'_>) -> usize {
+        let Run::Blocking(BlockingSpec { run, .. }) = self.run else { return 0 };
+        let Some(key) =
+            self.keys.first(args).map(|at| args.at(at)).filter(|_| self.ends_wait(cx, args))
+        else {
+            return 0;
+        };
+        if self.takes_awaited() {
+            return cx.value_len(key).max(1);
+        }
+        // Only its reply tells whether a stream has something new for a reader. An error is a reply too, and so is a reply that is slow.
+        let exists = cx.exists(key);
+        let now = cx.now();
+        let mut reply = BytesMut::new();
+        cx.limit_cost();
+        cx.slots().iter_mut().filter(|_| exists).for_each(Entries::begin_undo);
+        let outcome = cx
+            .load_values(self, args)
+            .and_then(|()| run(cx, args, &mut Reply::new(&mut reply, Version::Resp2)));
+        cx.slots().iter_mut().for_each(|entries| entries.rollback(now));
+        match outcome {
+            Ok(()) if is_null(&reply) => 0,
+            // The first consumer of a group changes the stream, which makes the next one try.
+            Ok(()) if self.is_write() => 1,
+            _ => usize::MAX,
+        }
     }
 
     /// Returns whether a request that waits has to run again, with the present values of its keys.

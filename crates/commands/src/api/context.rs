@@ -6,6 +6,7 @@ mod foreign;
 mod intents;
 mod limits;
 mod nested;
+mod remote;
 mod sampling;
 mod slot;
 mod spill;
@@ -29,10 +30,13 @@ use crate::api::expiry::Expiry;
 use crate::util::random::Random;
 pub(crate) use cost::Cost;
 pub(crate) use foreign::ForeignValue;
+pub use intents::Trial;
 pub use limits::CommandLimits;
 use limits::DEFAULT_LIMITS;
 use nested::NestedState;
-pub use nested::{NestedProgress, PubSubMessage, Supervisor, Trial};
+pub use nested::{NestedProgress, PubSubMessage, Supervisor};
+pub use remote::{CallMode, OwnerAnswer, OwnerRequest};
+pub(crate) use remote::{OwnerCalls, successful};
 pub use slot::SlotContext;
 use spill::LoadState;
 pub(crate) use spill::unreadable;
@@ -181,8 +185,11 @@ impl<'a> Context<'a> {
     /// Returns whether the slot of the key is locked for the present command.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
         let slot = self.db.slot_of(key);
-        self.scope.is_none_or(|it| it == slot)
-            && self.locked.binary_search_by_key(&slot, Entries::slot).is_ok()
+        self.scope.is_none_or(|it| it == slot) && self.holds_slot(slot)
+    }
+
+    pub(crate) fn holds_slot(&self, slot: Slot) -> bool {
+        self.locked.binary_search_by_key(&slot, Entries::slot).is_ok()
     }
 
     /// Returns the slot that holds the whole selected database, if that is an unsharded one.

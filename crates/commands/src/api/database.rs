@@ -91,19 +91,12 @@ pub(crate) fn parse(word: &[u8], sharded: ShardedDatabases) -> Result<Db, Error>
         .ok_or(Error::DbIndexOutOfRange)
 }
 
-/// Refuses a MOVE or COPY to another database unless that is open, the new key's slot is locked, and both databases are of the same kind. The node has
-/// checked its memory only for the kind of the selected database.
+/// Interrupts a MOVE or COPY to another database unless that is open, the new key's slot is locked, and both databases are of the same
+/// kind. The node has checked its memory only for the kind of the selected database.
 pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
-    if other != cx.db() && cx.databases().access(other) != DatabaseAccess::Open {
-        return Err(Error::Restriction(format!(
-            "TRYAGAIN The mode of database {other} is being switched"
-        )));
-    }
-    if other.kind() == cx.db().kind() && cx.in_db(other, |cx| cx.holds(key)) {
-        Ok(())
-    } else {
-        Err(cross_database_error())
-    }
+    let is_open = other == cx.db() || cx.databases().access(other) == DatabaseAccess::Open;
+    let is_locked = other.kind() == cx.db().kind() && cx.in_db(other, |cx| cx.holds(key));
+    (is_open && is_locked).then_some(()).ok_or(Error::NeedsOtherSlots)
 }
 
 /// Refuses FLUSHALL in a transaction or a script, for which the other databases are not locked: they may be on other nodes.
@@ -113,10 +106,4 @@ pub fn check_nested_flushall(spec: &Spec) -> Result<(), Error> {
         return Err(Error::Restriction(text.to_owned()));
     }
     Ok(())
-}
-
-/// Returns the error for a [`CrossDbTransfer`](crate::CrossDbTransfer) in a transaction or a script.
-pub fn cross_database_error() -> Error {
-    let text = "ERR MOVE and COPY from or to an unsharded database cannot be part of a transaction or a script; send the command alone";
-    Error::Restriction(text.to_owned())
 }

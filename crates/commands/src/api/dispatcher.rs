@@ -18,6 +18,9 @@ pub trait Dispatcher {
     /// Returns the command with this name in any case: `get`, or `client|list` for a subcommand.
     fn find(&self, name: &[u8]) -> Option<&'static Spec>;
 
+    /// Returns the command of a request that only nodes send, if it has the right number of arguments.
+    fn find_internal(&self, args: Args<'_>) -> Option<&'static Spec>;
+
     /// Returns the index of a command in [`specs`](Self::specs).
     fn number(&self, spec: &Spec) -> usize;
 

@@ -68,11 +68,6 @@ impl EventCollector {
         }
     }
 
-    /// Forgets the keys that the running command has read and that do not exist.
-    pub(crate) fn discard_misses(&mut self) {
-        self.misses.clear();
-    }
-
     /// Adds an event that follows those of the changes of the running command.
     pub(crate) fn report(&mut self, class: EventClass, db: Db, name: &'static str, key: &[u8]) {
         self.reported.push((class, KeyEvent { db, name, key: key.into() }));

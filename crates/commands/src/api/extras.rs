@@ -5,7 +5,7 @@ use annulet_resp::Args;
 
 use crate::api::events::{EventRule, MissRule};
 use crate::api::replay::DeadlineRule;
-use crate::api::spec::KeysRun;
+use crate::api::spec::{KeysRun, Plan};
 use crate::util::rdb::CommandArgs;
 
 /// A command's optional rules for key access, spilled values, events and imports. A row that inherits from another row also inherits its extras.
@@ -26,13 +26,15 @@ pub(crate) struct Extras {
     pub(crate) deadline: DeadlineRule,
     /// Implements [`Spec::adapt_replicated`](crate::Spec::adapt_replicated) for a command that cannot run as Redis replicates it.
     pub(crate) adapt_replicated: Option<fn(&mut CommandArgs<'_>)>,
+    /// Runs the command with keys of several slots. Without it, the command is split, or its sources are fetched to one slot.
+    pub(crate) plan: Option<Plan>,
     /// What the command needs of sources in other slots.
     pub(crate) sources: SourceRule,
 }
 
-/// What a command that [reads across slots](crate::Spec::reads_across_slots) needs of its sources.
+/// What a command such as SUNIONSTORE needs of its sources in other slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SourceRule {
+pub(crate) enum SourceRule {
     /// The command needs the whole values, as SUNION does.
     Whole,
     /// The result has only members that are in every source, as in SINTER.
@@ -54,6 +56,7 @@ impl Extras {
         misses: MissRule::UnlessWrite,
         deadline: DeadlineRule::None,
         adapt_replicated: None,
+        plan: None,
         sources: SourceRule::Whole,
     };
 }

@@ -1,6 +1,6 @@
 //! The partial result of a command that runs on every slot of the cluster.
 
-use annulet_resp::Error;
+use annulet_resp::{Args, Error, Reply};
 use annulet_store::DetachedEntries;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_bytes::{ByteBuf, Bytes};
@@ -38,6 +38,22 @@ pub struct ResultCheckpoint {
 }
 
 impl PartialResult {
+    /// Writes the reply to a command on all slots, whose [row](crate::Run::Slots) has `finish`.
+    pub fn finish(
+        &self,
+        finish: Option<fn(&Self, Args<'_>, &mut Reply<'_>)>,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) {
+        match finish {
+            Some(finish) => finish(self, args, reply),
+            None => {
+                reply.array(self.items_len());
+                self.items().for_each(|item| reply.bulk(item));
+            }
+        }
+    }
+
     /// Creates an empty result.
     pub fn new() -> Self {
         Self::default()

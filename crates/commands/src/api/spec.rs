@@ -6,7 +6,7 @@ use annulet_store::Db;
 
 use crate::api::blocking::WakeCondition;
 use crate::api::context::{Context, SlotContext};
-use crate::api::extras::{Extras, SourceRule};
+use crate::api::extras::Extras;
 use crate::api::group::Group;
 use crate::api::node_command::NodeCommand;
 use crate::api::partial_result::PartialResult;
@@ -45,6 +45,9 @@ pub type SessionRun = fn(&mut SessionContext<'_>, Args<'_>, &mut Reply<'_>) -> O
 /// Runs a command while the slots of its keys are locked.
 pub type KeysRun = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome;
 
+/// Runs a command of an interactive transaction through [calls](Context::call_owners) that each stay within one slot.
+pub(crate) type Plan = fn(&mut Context<'_>, &Spec, Args<'_>, &mut Reply<'_>) -> Outcome;
+
 /// Runs a command on a part of one slot, no longer than other commands, and adds to the result. Returns where the next call on
 /// the slot continues, which is not 0, or `None` at the end of the slot. The slot is unlocked between calls.
 pub type SlotRun = fn(&mut SlotContext<'_>, Args<'_>, &mut PartialResult) -> Option<u64>;
@@ -73,8 +76,7 @@ pub enum Run {
     Session(SessionRun),
     /// Runs like `Session`, but the DataNode adds steps of its own before or after the function, or replaces the function.
     Node(NodeCommand, SessionRun),
-    /// All keys are in one slot; the caller answers CROSSSLOT when they are not, unless the command
-    /// [reads across slots](Spec::reads_across_slots).
+    /// Runs on the slot of its keys. With keys of several slots, it runs as an interactive transaction.
     Keys(KeysRun),
     /// Keys in any slots. The caller may split the command by owner (each key with the arguments up to the next one), run each
     /// part, and merge the replies. On one slot it runs like `Keys`.
@@ -297,27 +299,14 @@ impl Spec {
         }
     }
 
-    /// Returns whether the command takes keys of several slots because it only reads its sources, as SUNIONSTORE does. That holds on
-    /// the client port, outside of scripts and transactions. It is false for commands that are [split](Run::Split), such as MGET.
-    #[inline]
-    pub const fn reads_across_slots(&self) -> bool {
-        self.flags.contains(Flags::READS_ACROSS_SLOTS)
-    }
-
-    /// Returns what a command which [reads across slots](Self::reads_across_slots) needs of its sources.
-    pub const fn source_rule(&self) -> SourceRule {
-        self.extras.sources
-    }
-
-    /// Returns the key that a command which [reads across slots](Self::reads_across_slots) changes. Returns `None` if it changes none,
-    /// and for all other commands.
-    #[inline]
-    pub fn destination<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
-        if !self.flags.contains(Flags::READS_ACROSS_SLOTS.and(Flags::WRITE)) {
-            return None;
-        }
-        let is_second = matches!(self.keys, Keys::Two(first, _) if first.contains(Flags::READ));
-        self.keys.positions(args).nth(is_second.into()).map(|at| args.at(at))
+    /// Returns whether a request cannot be sent as it is to the owner of one slot, because it may use keys outside that slot.
+    pub fn needs_plan(&self, args: Args<'_>, db: Db) -> bool {
+        let mut slots = self.keys.positions(args).map(|at| db.slot_of(args.at(at)));
+        self.flags.intersects(Flags::MOVES_TO_DATABASE.and(Flags::SORTS))
+            // Only the option DB makes COPY this long.
+            || self.flags.contains(Flags::COPIES_TO_DATABASE) && args.len() > 4
+            || matches!(self.run, Run::Slots { .. } | Run::Scan)
+            || slots.len() > 1 && slots.next().is_some_and(|first| slots.any(|it| it != first))
     }
 
     /// Returns which command this is, if its row has [`Run::Node`].

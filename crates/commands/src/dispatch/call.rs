@@ -1,13 +1,14 @@
-//! Runs a command on slots that are locked already.
+//! Runs a command on slots that are locked already, or else by a plan of calls to the owners of its keys.
 
 use annulet_catalogue::{Flags, is_subcommand};
 use annulet_resp::{Args, Error, Reply, reply_too_large};
-use annulet_store::Db;
 
-use crate::api::context::{Context, Cost, PubSubMessage, SlotContext};
+use super::{fetch, whole_database};
+use crate::api::context::{CallMode, Context, Cost, OwnerCalls, PubSubMessage, SlotContext};
 use crate::api::database::check_nested_flushall;
 use crate::api::group::Group;
 use crate::api::partial_result::PartialResult;
+use crate::api::plans;
 use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
 use crate::families::key::scan::{ScanArgs, ScanPage};
 use crate::util::glob::Glob;
@@ -28,8 +29,10 @@ pub(super) fn call(
     let start = reply.position();
     supervisor.observe(spec, args, cx.nested()?.progress.is_in_script);
     let began = supervisor.start_timer(spec, args);
-    let mut outcome = if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
-        Err(Error::CrossSlot { db: cx.db().number() })
+    let mut outcome = if spec.is_script() {
+        run(cx, spec, args, reply)
+    } else if !holds_keys(cx, spec, args) {
+        run_remotely(cx, spec, args, reply)
     } else if spec.is_slow_with(args) && cx.budget(Cost::Unknown).is_err() {
         Err(Error::NeedsOffload)
     } else if let Err(error) = cx.load_values(spec, args) {
@@ -46,8 +49,10 @@ pub(super) fn call(
         cx.report_sampled_keys(spec, args);
     }
     // Redis has neither of these errors, so no script or transaction is prepared to go on after them.
-    if outcome == Err(Error::NeedsOffload) {
-        cx.nested()?.abort(Error::NeedsOffload);
+    if let Err(error) = &outcome
+        && error.is_interruption()
+    {
+        cx.nested()?.abort(error.clone());
     } else if reply.check_room(0).is_err() || reply.has_overflowed() {
         outcome = Err(cx.nested()?.abort(reply_too_large()));
     }
@@ -63,6 +68,75 @@ pub(super) fn call(
         supervisor.record(spec, args, Some(began), reply.since(start));
     }
     cx.nested()?.check_restriction()
+}
+
+/// Returns whether all that a command names is in the locked slots.
+fn holds_keys(cx: &Context<'_>, spec: &Spec, args: Args<'_>) -> bool {
+    match spec.run {
+        Run::Slots { .. } | Run::Scan => cx.db().slot().is_some_and(|slot| cx.holds_slot(slot)),
+        _ => spec.keys.positions(args).all(|at| cx.holds(args.at(at))),
+    }
+}
+
+/// Runs a command whose keys are not in the locked slots. Outside an interactive transaction, its first call to an owner interrupts it.
+#[inline(never)]
+fn run_remotely(
+    cx: &mut Context<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    if let Run::Blocking(BlockingSpec { timeout, .. }) = spec.run {
+        timeout(args)?;
+    }
+    cx.note_written(spec, args)?;
+    if let Some(first) = spec.keys.first(args).filter(|_| !spec.needs_plan(args, cx.db())) {
+        let mode = if spec.has_effects() { OwnerCalls::WRITE } else { CallMode::Read };
+        let mut calls = OwnerCalls::new(cx, mode);
+        calls.version = reply.version();
+        calls.add(args.at(first), args.iter());
+        let [answer] = cx.call_each(calls)?;
+        reply.raw(&answer);
+        return Ok(());
+    }
+    if spec.is_slow_with(args) {
+        cx.budget(Cost::Unknown)?;
+    }
+    let plan = spec.extras.plan.unwrap_or(match spec.run {
+        Run::Split { .. } => plans::split,
+        Run::Slots { .. } | Run::Scan => whole_database::plan,
+        _ => fetch::plan,
+    });
+    plan(cx, spec, args, reply)
+}
+
+/// Runs a client's request as an interactive transaction, within [`Context::atomically`] and without locked slots. An error of the command
+/// becomes its reply, because it depends on keys that the commit still has to confirm.
+///
+/// # Errors
+/// The reason why the transaction has to be rolled back.
+pub fn run_interactively(
+    cx: &mut Context<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let start = reply.position();
+    if spec.runs_other_commands() {
+        run(cx, spec, args, reply)?;
+    } else if let Err(error) = run_remotely(cx, spec, args, reply) {
+        cx.nested()?.check_not_aborted()?;
+        if error.is_interruption() || error.is_restriction() {
+            return Err(error);
+        }
+        reply.truncate(start);
+        reply.error(&error);
+    }
+    // The messages leave with the commit, which needs a slot.
+    if cx.nested()?.has_published && !cx.has_written() {
+        cx.call_owners(OwnerCalls::new(cx, CallMode::Probe).with(&[b"TYPE", b""]))?;
+    }
+    Ok(())
 }
 
 /// Runs a command on the slots of a context, without blocking. A script or a transaction has to run within
@@ -90,16 +164,10 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
             if spec.is_flush() {
                 cx.report_flush();
             }
-            match finish {
-                Some(finish) => finish(&gather, args, reply),
-                None => {
-                    reply.array(gather.items_len());
-                    gather.items().for_each(|item| reply.bulk(item));
-                }
-            }
+            gather.finish(finish, args, reply);
             Ok(())
         }
-        Run::Scan => scan(cx, spec, args, reply),
+        Run::Scan => scan(cx, args, reply),
         Run::PubSub(PubSub::Publish(kind)) => {
             let channel = args.at(1).to_vec();
             let text = args.at(2).to_vec();
@@ -141,10 +209,9 @@ fn gather(
     let check_not_killed =
         |cx: &mut Context<'_>| cx.nested().map_or(Ok(()), |nested| nested.check());
     let mut gather = PartialResult::new();
-    let db = cx.db();
     let mut position = Some(0);
     while let Some(from) = position {
-        let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec, db))?;
+        let mut slot = cx.whole_database(from).ok_or(Error::NeedsOtherSlots)?;
         position = run(&mut slot, &mut gather);
         while pattern.is_some_and(|pattern| !gather.compare(pattern, COMPARED_BYTES)) {
             cx.budget(Cost::Unknown)?;
@@ -170,14 +237,14 @@ fn gather(
     Ok(gather)
 }
 
-fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn scan(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let scan = ScanArgs::parse(args)?;
     let db = cx.db();
-    let only = db.slot().ok_or_else(|| needs_all_slots(spec, db))?;
+    let only = db.slot().ok_or(Error::NeedsOtherSlots)?;
     let start = scan.cursor.map(|cursor| cursor.resume_in(db));
     let mut scanned = ScanPage::at(start.filter(|cursor| cursor.slot() == only));
     while !scan.is_done(&scanned) {
-        let slot = cx.whole_database(0).ok_or_else(|| needs_all_slots(spec, db))?;
+        let slot = cx.whole_database(0).ok_or(Error::NeedsOtherSlots)?;
         scan.step(&slot, &mut scanned);
         while !scan.compare(&mut scanned, COMPARED_BYTES) {
             cx.nested()?.check()?;
@@ -187,10 +254,6 @@ fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>
     }
     scanned.write(db, reply);
     Ok(())
-}
-
-fn needs_all_slots(spec: &Spec, db: Db) -> Error {
-    Error::NeedsAllSlots { command: spec.name, db: db.number() }
 }
 
 /// Refuses commands that may not be part of a transaction.

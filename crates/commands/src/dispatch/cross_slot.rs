@@ -1,6 +1,6 @@
-//! The last step of a command that [reads across slots](Spec::reads_across_slots) (decision 0090).
+//! The last step of a command such as SUNIONSTORE, whose sources are in other slots.
 //!
-//! The command runs in one slot, its *home slot*. The node of the client fetches the values of the other slots, and sends them along
+//! The command runs in one slot, its *home slot*. Its transaction [fetches](super::fetch) the values of the other slots, and sends them along
 //! with the request, by names that clients cannot call:
 //!
 //! ```text
@@ -9,16 +9,13 @@
 //! ```
 //!
 //! The first list has the keys in the home slot, and the second is the client's request. Each pair is an existing key of another
-//! slot with its reply to [`VALUE`](crate::VALUE). The reply is that of the client's request.
-//!
-//! A pair may have only a [part](super::partial_values) of a value. The request then also has the key and the value of the *filter*
-//! that has chosen those parts, even if that key is in the home slot. The value is empty if the key is missing.
+//! slot with its reply to `*value`, or only the [part](super::partial_values) of that value which the command needs. The reply is that of the
+//! client's request.
 
 use annulet_resp::OwnedArgs;
 use annulet_ring::Slot;
 use annulet_store::Db;
 
-use super::partial_values::is_within_filter;
 use super::{call, table};
 use crate::api::context::ForeignValue;
 use crate::api::prelude::*;
@@ -45,14 +42,9 @@ pub(super) static STORE_ACROSS: Spec = Spec {
     ..READ
 };
 
-/// Returns the internal command that runs a request in the slot `home`, and its arguments. The caller has to append each existing key
+/// Returns the internal request that runs a request in the slot `home`. The caller has to append each existing key
 /// of another slot, followed by its encoded value.
-pub fn home_slot_request(
-    spec: &Spec,
-    args: Args<'_>,
-    db: Db,
-    home: Slot,
-) -> (&'static Spec, OwnedArgs) {
+pub(super) fn home_slot_request(spec: &Spec, args: Args<'_>, db: Db, home: Slot) -> OwnedArgs {
     let internal = if spec.is_write() { &STORE_ACROSS } else { &READ_ACROSS };
     let keys = spec.keys.positions(args).map(|at| args.at(at));
     let keys: Vec<_> = keys.filter(|key| db.slot_of(key) == home).collect();
@@ -60,13 +52,13 @@ pub fn home_slot_request(
     keys.iter().for_each(|key| request.push(key));
     request.push(args.len().to_string().as_bytes());
     args.iter().for_each(|arg| request.push(arg));
-    (internal, request)
+    request
 }
 
-/// Returns the error of a request that has not run, because its filter is in the home slot and has gained members. The other sources
-/// were not searched for those members. Clients never see this error.
-pub fn outdated_filter() -> Error {
-    Error::other("TRYAGAIN a source has changed while its members were looked up")
+/// Returns the key that a command with sources in other slots changes, if any.
+pub(super) fn destination<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
+    let mut keys = spec.keys.positions(args).map(|at| args.at(at)).filter(|_| spec.is_write());
+    if matches!(spec.keys, Keys::Radius(_)) { keys.last() } else { keys.next() }
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_write: bool) -> Outcome {
@@ -75,9 +67,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_write: bo
     let request: OwnedArgs = words.by_ref().take(count.ok_or_else(damaged)?).collect();
     let request = request.as_args();
     let spec = table::resolve(request)?;
-    if !spec.reads_across_slots()
+    if spec.runs_other_commands()
         || spec.is_write() != is_write
-        || spec.destination(request).is_some_and(|key| !cx.holds(key))
+        || destination(spec, request).is_some_and(|key| !cx.holds(key))
     {
         return Err(damaged());
     }
@@ -87,18 +79,13 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_write: bo
     let mut values = Vec::new();
     while let Some(key) = words.next() {
         let encoded = words.next().ok_or_else(damaged)?;
-        if cx.holds(key) {
-            if !is_within_filter(cx, key, encoded)? {
-                return Err(outdated_filter());
-            }
-        } else if !encoded.is_empty() {
-            let (value, expiry) = decode(encoded, cx.now()).ok_or_else(damaged)?;
-            let omitted_members = omitted_members(encoded).ok_or_else(damaged)?;
-            values.push(ForeignValue { key, value, expiry, omitted_members });
-        }
+        let (value, expiry) =
+            decode(encoded, cx.now()).filter(|_| !cx.holds(key)).ok_or_else(damaged)?;
+        let omitted_members = omitted_members(encoded).ok_or_else(damaged)?;
+        values.push(ForeignValue { key, value, expiry, omitted_members });
     }
-    if spec.source_rule() == SourceRule::Selection
-        && let Some((destination, result)) = spec.destination(request).zip(values.pop())
+    if spec.extras.sources == SourceRule::Selection
+        && let Some((destination, result)) = destination(spec, request).zip(values.pop())
     {
         cx.put_cloned(destination, result.value, Expiry::Never);
         reply.integer(cx.value_len(destination) as i64);

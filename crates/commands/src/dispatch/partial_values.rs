@@ -1,4 +1,4 @@
-//! Reads the part of a value that a command in another slot needs, as its [`SourceRule`](crate::SourceRule) says (decision 0090).
+//! Reads the part of a value that a command in another slot needs, as its [`SourceRule`] says.
 //!
 //! ```text
 //! *members key bytes filter    the members of a set or sorted set that are also in `filter`, which is a reply to *value or empty
@@ -15,37 +15,31 @@ use annulet_store::value::{
     SortedSet, SortedSetEdit,
 };
 
+use super::cross_slot::destination;
 use super::{call, table};
 use crate::api::context::OwnedValue;
 use crate::api::prelude::*;
 use crate::families::key::transfer::{VALUE, damaged, decode, decoding_cost, encode};
 
 /// Reads the members of a value that are also in a filter.
-pub static VALUE_MEMBERS: Spec = Spec {
+pub(super) static VALUE_MEMBERS: Spec = Spec {
     name: "*members",
     summary: "Looks up members for a command in another slot.",
     arity: Arity::Exactly(4),
-    keys: Keys::Every { first: 1, step: 3 },
-    run: Run::Split {
-        run: |cx, args, reply| read(cx, args, reply, filtered_value),
-        merge: MergePolicy::Values,
-    },
+    run: Run::Keys(|cx, args, reply| read(cx, args, reply, filtered_value)),
     ..VALUE
 };
 
 /// Reads what a request would store. Its last argument comes from [`pack_request`].
-pub static VALUE_RESULT: Spec = Spec {
+pub(super) static VALUE_RESULT: Spec = Spec {
     name: "*result",
     summary: "Computes the result of a command in another slot.",
-    run: Run::Split {
-        run: |cx, args, reply| read(cx, args, reply, result_of_request),
-        merge: MergePolicy::Values,
-    },
+    run: Run::Keys(|cx, args, reply| read(cx, args, reply, result_of_request)),
     ..VALUE_MEMBERS
 };
 
 /// Returns a whole request as one argument.
-pub fn pack_request(request: Args<'_>) -> Vec<u8> {
+pub(super) fn pack_request(request: Args<'_>) -> Vec<u8> {
     let mut packed = Vec::new();
     request.iter().for_each(|arg| EncodedMembers::push(&mut packed, arg));
     packed
@@ -58,10 +52,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, part: PartR
     let bytes_max = parse_integer(args.at(2)).ok_or_else(damaged)?;
     let start = reply.position();
     let encoded = cx.touch(args.at(1)).then(|| part(cx, args, reply)).transpose();
-    // The command that uses the value counts its own hits and misses.
-    cx.discard_lookups();
     reply.truncate(start);
-    reply.array(1);
     match encoded? {
         Some(encoded) if encoded.len() as i64 > bytes_max => reply.integer(encoded.len() as i64),
         Some(encoded) => reply.bulk(&encoded),
@@ -112,29 +103,14 @@ fn result_of_request(
     let request: OwnedArgs = EncodedMembers::new(args.at(3)).iter().collect();
     let request = Some(request.as_args()).filter(|it| !it.is_empty()).ok_or_else(damaged)?;
     let spec = table::resolve(request)?;
-    let destination = spec.destination(request).filter(|key| !cx.holds(key)).ok_or_else(damaged)?;
+    let destination =
+        destination(spec, request).filter(|key| !cx.holds(key)).ok_or_else(damaged)?;
     let keys = spec.keys.positions(request).map(|at| request.at(at));
     let result: SortedSet = cx.with_foreign_values(keys, Vec::new(), |cx| {
         call::run(cx, spec, request, reply)?;
         cx.owned(destination)
     })?;
     Ok(encode(&OwnedValue::Collection(result.into()), Expiry::Never, 0))
-}
-
-/// Returns whether every member that a key has now is in `filter`, which was an argument of [`VALUE_MEMBERS`].
-pub(super) fn is_within_filter(
-    cx: &mut Context<'_>,
-    key: &[u8],
-    filter: &[u8],
-) -> Result<bool, Error> {
-    let filter = decode_filter(filter, cx.now())?;
-    let current = cx.value(key).and_then(Value::collection);
-    cx.discard_lookups();
-    Ok(current.iter().flat_map(members).all(|member| match &filter {
-        AnyCollection::Set(set) => set.view().contains(member),
-        AnyCollection::SortedSet(set) => set.view().score(member).is_some(),
-        _ => false,
-    }))
 }
 
 /// Decodes a filter. A missing key and a string become an empty set.

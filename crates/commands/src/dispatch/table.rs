@@ -13,7 +13,8 @@ pub use self::unsupported::{is_module_command, unsupported_reason};
 use super::cross_slot::{READ_ACROSS, STORE_ACROSS};
 use super::partial_values::{VALUE_MEMBERS, VALUE_RESULT};
 use crate::api::spec::Spec;
-use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
+use crate::families::key::transfer;
+use crate::families::stream::xread::LAST_ID;
 use crate::families::transactions::{
     CHECK_MEMORY, COMMIT_STEP, EXEC_PARTS, READ_PARTS, UNWATCH_KEYS, WATCH_KEYS,
 };
@@ -63,12 +64,11 @@ pub fn number(spec: &Spec) -> usize {
 }
 
 /// Returns the row of a command that only nodes send.
-pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
-    let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM, &READ_ACROSS, &STORE_ACROSS];
+pub(super) fn find_internal(name: &[u8]) -> Option<&'static Spec> {
     [&EXEC_PARTS, &COMMIT_STEP, &READ_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
         .into_iter()
-        .chain(transfers)
-        .chain([&VALUE_MEMBERS, &VALUE_RESULT])
+        .chain([&READ_ACROSS, &STORE_ACROSS, &VALUE_MEMBERS, &VALUE_RESULT, &LAST_ID])
+        .chain(&transfer::INTERNAL)
         .find(|spec| spec.name.as_bytes() == name)
 }
 
@@ -77,10 +77,6 @@ fn number_of_internal(spec: &Spec) -> usize {
     let whole: &[u8] = match spec.name {
         "*watch" => b"watch",
         "*unwatch" => b"unwatch",
-        "*value" | "*members" | "*result" | "*copy-to" | "*read-across" | "*store-across" => {
-            b"copy"
-        }
-        "*move-to" | "*move-from" => b"move",
         _ => b"exec",
     };
     NAMES.position(whole).unwrap_or_default()

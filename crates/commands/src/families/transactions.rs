@@ -14,9 +14,8 @@ mod watch;
 
 pub use check_memory::CHECK_MEMORY;
 pub use exec::{
-    COMMIT_STEP, EXEC_PARTS, READ_PARTS, TransactionPart, exec_abort, needs_memory,
-    scripts_named_by, visit_keys, visit_requests,
+    COMMIT_STEP, EXEC_PARTS, READ_PARTS, is_interactive, needs_memory, scripts_named_by,
+    visit_keys, visit_requests,
 };
 pub(crate) use specs::ROWS;
-pub(crate) use watch::parse_watcher;
 pub use watch::{UNWATCH_KEYS, WATCH_KEYS};

@@ -102,9 +102,6 @@ fn keys(facts: &Facts) -> &'static str {
 
 fn route(facts: &Facts) -> &'static str {
     let spec = TABLE.iter().find(|spec| spec.name == facts.name);
-    if spec.is_some_and(|spec| spec.reads_across_slots()) {
-        return "Route::OwnerOrClientPort";
-    }
     if matches!(spec.map(|spec| spec.run), Some(Run::Slots { .. } | Run::Scan)) {
         return "Route::Whole";
     }
@@ -116,11 +113,7 @@ fn route(facts: &Facts) -> &'static str {
     {
         return "Route::Waiting";
     }
-    match facts.has("request_policy:multi_shard") {
-        true => "Route::OwnerOrClientPort",
-        false if !has_keys(facts) => "Route::Anywhere",
-        false => "Route::Owner",
-    }
+    if has_keys(facts) { "Route::Owner" } else { "Route::Anywhere" }
 }
 
 /// Returns whether the command reads or changes the state of its connection, or takes the connection for itself.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
-use annulet_resp::{Args, Error, Limits, Progress, RequestParser};
+use annulet_resp::{Args, Limits, Progress, RequestParser};
 use bytes::BytesMut;
 
 use crate::node::Node;
@@ -113,13 +113,6 @@ fn record_details(node: &Node, client_id: u64, spec: &Spec, report: &CallReport,
             }
         }
     }
-    if let Some(refused) = report.nested.as_ref().and_then(|nested| nested.refused) {
-        record_refusal(node, client_id, refused.db, &[refused.command, spec.name]);
-    } else if !call.error_code.is_empty()
-        && let Some(db) = Error::sharded_database_in(reply)
-    {
-        record_refusal(node, client_id, db, &[spec.name]);
-    }
     if is_out_of_memory(reply) {
         stats.oom_reply_at_ms.store(clock::boot_millis(), Relaxed);
     }
@@ -131,20 +124,6 @@ fn record_details(node: &Node, client_id: u64, spec: &Spec, report: &CallReport,
 pub(crate) fn log_nested(node: &Node, client_id: u64, call: SlowCall) {
     let client = node.clients.address_and_name(client_id).unwrap_or_default();
     node.stats.slow_log.add(call, clock::unix_millis() / 1000, client, None);
-}
-
-/// Records that a command was refused because database `db` is sharded. `names` has the command, and then its caller if there is one.
-#[cold]
-fn record_refusal(node: &Node, client_id: u64, db: u8, names: &[&str]) {
-    let names: Vec<_> = names.iter().map(|it| it.replace('|', " ").to_ascii_uppercase()).collect();
-    let client = node.clients.get(client_id);
-    let session = client.as_ref().map(|client| client.session());
-    node.stats.sharding_refusals.add(
-        db,
-        names.join(" in "),
-        session.as_deref(),
-        clock::boot_millis(),
-    );
 }
 
 /// Returns whether a reply says that a command or a transaction was refused by a full node.

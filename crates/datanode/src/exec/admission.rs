@@ -140,6 +140,7 @@ pub(super) fn admit<'n, T>(
     if call.step.is_some() || guards.iter().any(SlotLock::has_ledger) {
         key_locks::check(invocation, call, guards).map_err(|refusal| match refusal {
             LockRefusal::NotRun(reason) => counted(node, Refusal::NotRun(reason)),
+            LockRefusal::BusyScript => Refusal::BusyScript,
             LockRefusal::Step(refusal) => Refusal::Step(refusal),
         })?;
     }
@@ -287,7 +288,7 @@ fn lock_all<'n>(
 ) -> Result<Vec<SlotLock<'n>>, Refusal> {
     debug_assert!(slots.is_sorted_by(|a, b| a < b), "slots must be locked in ascending order");
     // APPLY has no keys, so nothing has prefetched its slots.
-    if call.is_finishing() {
+    if call.step.is_some_and(|it| it.slots().is_some()) {
         slots.iter().for_each(|slot| node.slots.keyspace().prefetch_slot(*slot));
     }
     let mut guards = Vec::with_capacity(slots.len());
@@ -304,13 +305,11 @@ fn lock_all<'n>(
         }
     }
     // Each slot has its own change record, so a failover could keep one part of a write and lose another. The client's node then commits
-    // the write in steps. It sends a MOVE only if its topology is outdated, and moves the key in separate steps when it has learned more.
+    // the write in steps.
     if slots.len() > 1 && guards.iter().any(SlotLock::has_change_records) {
         match call.step {
             Some(Step::Decide { .. }) => return Err(Refusal::Step(StepRefusal::NeedsIntents)),
-            None if needs_commit(call.spec)
-                || call.spec.flags.contains(Flags::MOVES_TO_DATABASE) =>
-            {
+            None if needs_commit(call.spec) => {
                 return Err(Refusal::NotRun(NotRun::NotOwner));
             }
             _ => {}

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use annulet_commands::{BlockingSpec, Run};
 use annulet_net::clock;
+use annulet_resp::encoded::is_null;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
 use annulet_store::SpilledValue;
@@ -21,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::Sleep;
 
 use super::admission::{Refusal, admit};
-use super::call::{Call, NotRun, OwnedCall, Slots, is_null};
+use super::call::{Call, NotRun, OwnedCall, Slots};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::offload;
@@ -314,6 +315,7 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
     let state = match if is_behind { Attempt::Waiting } else { run(locked, &request) } {
         Attempt::Served(done) => return Arrival::Served(done),
+        Attempt::Reported(_) => return Arrival::Served(Completion::default().into()),
         Attempt::Stalled => return Arrival::Stalled,
         Attempt::Waiting => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,

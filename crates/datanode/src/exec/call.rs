@@ -1,10 +1,9 @@
 //! A command on keys with its arguments, and the reasons why it may not run now.
 
-use annulet_commands::{CrossDbTransfer, Spec};
-use annulet_commands::{Run, UNWATCH_KEYS, WATCH_KEYS};
+use annulet_commands::{Run, Spec, UNWATCH_KEYS, WATCH_KEYS};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Version};
-use annulet_ring::{ShardedDatabases, Slot};
+use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
@@ -79,6 +78,8 @@ pub(crate) enum NotRun {
     Stalled(Stall),
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,
+    /// The command uses keys outside its slots. The node of the client has to run it as an interactive transaction.
+    NeedsOtherSlots,
 }
 
 impl<'a> Call<'a> {
@@ -152,12 +153,7 @@ pub(crate) fn slots_of(spec: &Spec, db: Db, args: Args<'_>) -> Slots {
     let mut slots = Slots::new();
     match db.slot() {
         // Also for a command without keys, such as a script.
-        Some(slot) => {
-            slots.push(slot);
-            // A transfer to a sharded database never runs as one command, so any target counts as unsharded here.
-            let transfer = CrossDbTransfer::parse(spec, args, db, ShardedDatabases::NONE);
-            slots.extend(transfer.and_then(|it| it.target.slot()));
-        }
+        Some(slot) => slots.push(slot),
         None => slots.extend(spec.keys.positions(args).map(|at| db.slot_of(args.at(at)))),
     }
     if slots.len() > 1 {
@@ -177,11 +173,6 @@ pub(crate) fn outcome_unknown(network: &Network, spec: &Spec, reason: &str) -> E
             Error::TryAgain { reason: format!("The owner of the key cannot be reached ({reason})") }
         }
     })
-}
-
-/// Returns whether a reply says that a blocking command has found nothing.
-pub(super) fn is_null(reply: &[u8]) -> bool {
-    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
 /// Returns whether a command needs a [commit](annulet_cluster::transaction) to be atomic if its keys are in several slots.

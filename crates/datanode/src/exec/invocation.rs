@@ -43,7 +43,7 @@ pub(super) struct DeferredWork {
     pub(super) pending: Option<PendingMessagesGuard>,
     /// The spilled values that have to be read before the command can run.
     pub(super) missing_values: Vec<SpilledValue>,
-    /// The locks that PREPARE takes in each of its slots.
+    /// The locks that EXECUTE or PREPARE takes in each of its slots.
     pub(super) locks: Vec<KeyLocks>,
     /// The id of the request's places in the queues for key locks. They end before the slots are unlocked.
     pub(super) queue_place: Option<u64>,

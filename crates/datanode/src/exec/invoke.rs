@@ -9,6 +9,7 @@ use super::accounting::is_out_of_memory;
 use super::call::{Call, NotRun};
 use super::invocation::Invocation;
 use super::oom_advice::OomAdvice;
+use super::supervisor::RunMode;
 use super::{participant, supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill;
@@ -185,12 +186,14 @@ impl<'n> Invocation<'n> {
             outcome = Err(reply_too_large());
         }
         if context.collects_events() {
-            self.collect_events(call, context, outcome == Err(Error::NeedsOffload));
+            self.collect_events(call, context, outcome.as_ref().is_err_and(Error::is_interruption));
         }
         if let Err(error) = outcome {
             reply.truncate(start);
-            if error == Error::NeedsOffload {
-                return Err(self.interruption(call));
+            match error {
+                Error::NeedsOffload => return Err(self.interruption(call)),
+                Error::NeedsOtherSlots => return Err(NotRun::NeedsOtherSlots),
+                _ => {}
             }
             if self.offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost) {
                 return Err(NotRun::NotOwner);
@@ -233,7 +236,7 @@ impl<'n> Invocation<'n> {
             let start = reply.position();
             let outcome = match call.step {
                 Some(step) => participant::run(self, (call, step), context, reply),
-                None => supervisor::run(self, call, context, reply, None),
+                None => supervisor::run(self, call, context, reply, RunMode::Commit),
             };
             match self.is_out_of_memory {
                 true => self.report_oom(call, outcome, reply, start),

@@ -1,12 +1,12 @@
-//! The part of admission that concerns transactions across slots: makes commands and steps wait for the keys that intents have locked.
+//! The part of admission that concerns transactions across slots: makes commands and steps wait for the keys that intents and workspaces have locked.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::transaction::{AnchorView, LockRequester, LockRival, LockVerdict};
-use annulet_commands::{CommandTable, Flags, UNWATCH_KEYS, visit_keys};
+use annulet_commands::{CommandTable, UNWATCH_KEYS, visit_keys};
 use annulet_net::clock;
-use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks};
+use annulet_store::{CommitAttempt, Entries, KeyLock, KeyLocks, TransactionId};
 use tokio::sync::watch;
 
 use super::call::{Call, NotRun};
@@ -14,12 +14,15 @@ use super::invocation::Invocation;
 use super::step::{FinishAction, Step, StepRefusal, arrival_at};
 use crate::node::Node;
 use crate::state::slots::SlotLock;
+use crate::state::slots::transactions::Renewal;
 use crate::state::stall::Stall;
 use crate::util::notify;
 
 /// Why the key locks or the anchor do not admit a call.
 pub(super) enum LockRefusal {
     NotRun(NotRun),
+    /// The holder of a key runs a script that has exceeded `busy-reply-threshold`.
+    BusyScript,
     Step(StepRefusal),
 }
 
@@ -63,7 +66,7 @@ impl Wakeups {
 }
 
 /// Checks a call against the ledgers of its locked slots, and gives it a place in their queues if it is going to wait. If it may run, the
-/// invocation gets the locks that PREPARE takes, and the place that the call [leaves](leave_queues) when it has run.
+/// invocation gets the locks that EXECUTE or PREPARE takes, and the place that the call [leaves](leave_queues) when it has run.
 #[inline(never)]
 pub(super) fn check(
     invocation: &mut Invocation<'_>,
@@ -71,39 +74,32 @@ pub(super) fn check(
     guards: &mut [SlotLock<'_>],
 ) -> Result<(), LockRefusal> {
     let node = invocation.node;
-    let (requester, arrival) = match call.step {
-        Some(Step::Finish { action: FinishAction::Ask, attempt, .. })
-            if !anchor_view(node, attempt).may_answer() =>
-        {
-            return Err(LockRefusal::NotRun(NotRun::NotOwner));
-        }
-        Some(Step::Finish { .. }) => return Ok(()),
-        Some(Step::Decide { attempt, .. })
-            if !anchor_view(node, attempt).may_decide() && !mutant::is(Mutant::M101) =>
-        {
-            return Err(LockRefusal::Step(StepRefusal::Denied));
-        }
-        Some(Step::Prepare { attempt, .. } | Step::Decide { attempt, .. }) => {
-            (LockRequester::Holder, attempt.arrival)
-        }
-        Some(Step::Await { arrival }) => (LockRequester::Waiter, *arrival),
-        Some(Step::Read { .. }) | None => {
-            (LockRequester::Command, arrival_at(call.now.0 * 1000, 0))
-        }
-    };
+    let Some((requester, arrival, own)) = requester(node, call, guards)? else { return Ok(()) };
     let is_command = requester == LockRequester::Command;
-    let takes_locks = matches!(call.step, Some(Step::Prepare { .. }));
+    let takes_locks = matches!(call.step, Some(Step::Execute { .. } | Step::Prepare { .. }));
     if !takes_locks && !guards.iter().any(SlotLock::has_ledger)
         || is_command && mutant::is(Mutant::M100)
     {
         return Ok(());
     }
-    let locks = needed_locks(call, guards);
+    let mut locks = needed_locks(call, guards);
+    for (guard, locks) in guards.iter().zip(&mut locks) {
+        own.and_then(|id| guard.workspace(id)).inspect(|it| it.retain_missing(locks));
+    }
+    // A holder that renews its workspaces is slow but alive, so it is awaited like a slow command.
+    let holders =
+        guards.iter().zip(&locks).flat_map(|(guard, locks)| guard.rival_workspaces(locks));
+    let others = holders.filter(|id| Some(*id) != own);
+    let stall = match others.filter_map(|id| node.slots.transactions.renewal(id)).max() {
+        Some(Renewal::BusyScript) if !call.is_blocked => return Err(LockRefusal::BusyScript),
+        Some(_) => LockRefusal::NotRun(NotRun::Stalled(Stall::Busy)),
+        None => LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)),
+    };
     // DECIDE keeps no key for any time, so it starves nobody. If it gave way, the queue of a hot anchor would never end.
     let ignores_queue = matches!(call.step, Some(Step::Decide { .. }));
     let verdict = |guard: &SlotLock<'_>, locks| {
         let rivals =
-            guard.rivals(locks).map(|(arrival, is_holder)| LockRival { arrival, is_holder });
+            guard.rivals(locks, own).map(|(arrival, is_holder)| LockRival { arrival, is_holder });
         requester.verdict(arrival, rivals.filter(|it| it.is_holder || !ignores_queue))
     };
     let mut must_wait = false;
@@ -125,7 +121,7 @@ pub(super) fn check(
             return Err(LockRefusal::Step(StepRefusal::Changed));
         }
         if !call.waits_for_locks {
-            return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
+            return Err(stall);
         }
         let id = place();
         // Under the slots' locks, which the end of an intent takes too. So that end sees this place, and wakes the request. A step has a
@@ -135,7 +131,7 @@ pub(super) fn check(
         {
             guard.entries().join_queue(id, arrival, locks);
         }
-        return Err(LockRefusal::NotRun(NotRun::Stalled(Stall::KeyLock)));
+        return Err(stall);
     }
     // AWAIT keeps its places for the next attempt of its transaction.
     if requester != LockRequester::Waiter && guards.iter_mut().any(|it| it.entries().has_queue()) {
@@ -145,6 +141,47 @@ pub(super) fn check(
         invocation.deferred.get_or_insert_default().locks = locks;
     }
     Ok(())
+}
+
+/// Returns how a call asks for its locks: as what, with which arrival, and as which attempt. Returns `None` if it needs no further lock.
+fn requester(
+    node: &Node,
+    call: &Call<'_>,
+    guards: &[SlotLock<'_>],
+) -> Result<Option<(LockRequester, u64, Option<TransactionId>)>, LockRefusal> {
+    let (attempt, workspaces) = match call.step {
+        Some(Step::Finish { action: FinishAction::Ask, attempt, .. })
+            if !anchor_view(node, attempt).may_answer() =>
+        {
+            return Err(LockRefusal::NotRun(NotRun::NotOwner));
+        }
+        Some(Step::Finish { .. }) => return Ok(None),
+        Some(Step::Decide { attempt, .. })
+            if !anchor_view(node, attempt).may_decide() && !mutant::is(Mutant::M101) =>
+        {
+            return Err(LockRefusal::Step(StepRefusal::Denied));
+        }
+        Some(
+            Step::Execute { attempt, workspaces, .. }
+            | Step::Prepare { attempt, workspaces, .. }
+            | Step::Decide { attempt, workspaces, .. },
+        ) => (attempt, workspaces),
+        Some(Step::Await { arrival }) => return Ok(Some((LockRequester::Waiter, *arrival, None))),
+        Some(Step::Read { .. }) | None => {
+            return Ok(Some((LockRequester::Command, arrival_at(call.now.0 * 1000, 0), None)));
+        }
+    };
+    // A node that has lost a slot and got it back may still have the workspace, whose locks did not hold meanwhile (R39).
+    let is_intact = |guard: &SlotLock<'_>| {
+        guard.workspace(attempt.id).is_some()
+            && node.slots.fence.owned_since(guard.slot()) <= attempt.topology
+    };
+    let mut known = guards.iter().filter(|it| workspaces.binary_search(&it.slot()).is_ok());
+    if !known.all(is_intact) && !mutant::is(Mutant::M104) {
+        return Err(LockRefusal::Step(StepRefusal::Denied));
+    }
+    let has_command = call.step.is_some_and(|it| it.slots().is_none());
+    Ok(has_command.then_some((LockRequester::Holder, attempt.arrival, Some(attempt.id))))
 }
 
 /// Ends the places of a request that has run.
@@ -182,10 +219,7 @@ fn anchor_view(node: &Node, attempt: &CommitAttempt) -> AnchorView {
 fn needed_locks(call: &Call<'_>, guards: &[SlotLock<'_>]) -> Vec<KeyLocks> {
     let mut locks = vec![KeyLocks::new(); guards.len()];
     let spec = call.spec;
-    // Only keys of sharded databases are ever locked.
-    if call.db.is_unsharded() && !spec.flags.contains(Flags::ALL_DATABASES)
-        || std::ptr::eq(spec, &UNWATCH_KEYS)
-    {
+    if std::ptr::eq(spec, &UNWATCH_KEYS) {
         return locks;
     }
     if spec.is_flush() {

@@ -5,12 +5,14 @@ use annulet_cluster::protection::ProtectedSlots;
 use annulet_commands::{Context, Run, SlotContext};
 use annulet_net::clock;
 use annulet_resp::Reply;
+use annulet_resp::encoded::is_null;
 use annulet_store::{OwnedEntries, SlotGuard};
 use bytes::BytesMut;
 
-use super::call::{Call, NotRun, Slots, is_null, outcome_unknown};
+use super::call::{Call, NotRun, Slots, outcome_unknown};
 use super::invocation::Invocation;
 use super::key_locks;
+use super::step::Step;
 use crate::durability::dedup::PriorOutcome;
 use crate::gated::PUBLISHED_LATER;
 use crate::state::buffer_budget::BufferClass;
@@ -201,12 +203,16 @@ impl<'n> LockedSlots<'_, 'n> {
             if let Some(id) = self.invocation.deferred.as_ref().and_then(|it| it.queue_place) {
                 key_locks::leave_queues(self.invocation.node, id, self.guards);
             }
+            // No client sees the reply to EXECUTE before the commit, whose steps pass the gate of the same slots.
+            if matches!(call.step, Some(Step::Execute { .. })) {
+                self.invocation.hold.take();
+            }
         }
     }
 
     #[cfg(annulet_sim)]
     pub(super) fn sim_record(&mut self, call: &Call<'_>, before: Vec<u64>) {
-        use super::step::{FinishAction, Step};
+        use super::step::FinishAction;
         use crate::sim_hooks::{self, CommitStep};
 
         let step = match call.step {

@@ -137,11 +137,10 @@ pub(crate) async fn prepare_switch(
                 node.slots.busy.await_slot(slot);
                 return false;
             }
-            // A closed database gets no new intents. The place in the queue makes the end of the others wake this task.
+            // A closed database gets no new locks, and a transaction that loses a workspace starts again. The place in the queue makes the end of the others wake this task.
             let mut entries = guard.entries();
-            if !old.is_unsharded()
-                && entries.ledger_records().iter().any(|it| it.attempt.anchor != slot)
-            {
+            entries.drop_workspaces(|_| true);
+            if entries.ledger_records().iter().any(|it| it.attempt.anchor != slot) {
                 entries.join_queue(0, 0, &[]);
                 return false;
             }

@@ -178,7 +178,7 @@ async fn wait_for_turn(
 
 /// Returns how many of the [`CHECKOUT_THREADS_MAX`] permits one command takes. No counter limits the sum of the commands' temporary memory,
 /// so a small buffer budget lets fewer of them run at a time, but at least two.
-fn permits_per_checkout(budget_bytes: u64) -> u32 {
+pub(crate) fn permits_per_checkout(budget_bytes: u64) -> u32 {
     let threads_max = CHECKOUT_THREADS_MAX as u64;
     (threads_max / (budget_bytes / BUDGET_BYTES_PER_CHECKOUT).clamp(2, threads_max)) as u32
 }

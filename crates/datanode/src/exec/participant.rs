@@ -5,23 +5,19 @@ use std::mem::take;
 use annulet_commands::{CommandTable, Context, Outcome, Trial, visit_keys};
 use annulet_resp::Error;
 use annulet_resp::Reply;
-use annulet_store::varint::{ByteReader, put_bytes};
+use annulet_resp::encoded::is_null;
 use annulet_store::{CommitAttempt, KeyLocks, LedgerRecord};
 
-use super::call::{Call, is_null};
+use super::call::Call;
 use super::invocation::Invocation;
 use super::key_locks::wake_queue;
 use super::step::{Decision, FinishAction, Step, StepRefusal};
-use super::supervisor;
+use super::supervisor::{self, RunMode};
+use super::{messages, workspaces};
 use crate::node::Node;
-use crate::pubsub::broker::{DeliveryScope, Publication};
 
 /// A decision stores a reply of up to this many bytes. If a longer one is lost, the client gets `-INDETERMINATE`.
 const STORED_REPLY_BYTES_MAX: usize = 1024 * 1024;
-
-/// The kinds of messages that an intent can have. The payload of an intent names them by their positions here.
-const SCOPES: [DeliveryScope; 3] =
-    [DeliveryScope::Channel, DeliveryScope::ShardChannel, DeliveryScope::KeyEvent];
 
 /// Runs one step. After an error it has had no effect.
 #[inline(never)]
@@ -37,10 +33,10 @@ pub(super) fn run(
     match step {
         Step::Read { since, .. } => {
             let outcome = match call.spec.runs_other_commands() {
-                true => supervisor::run(invocation, call, context, reply, None),
+                true => supervisor::run(invocation, call, context, reply, RunMode::Commit),
                 false => annulet_commands::run(context, call.spec, call.args, reply),
             };
-            if outcome == Err(Error::NeedsOffload) {
+            if outcome.as_ref().is_err_and(Error::is_interruption) {
                 return outcome;
             }
             step.check_reply(reply.bytes_since(start))?;
@@ -51,15 +47,27 @@ pub(super) fn run(
             outcome?;
         }
         Step::Await { .. } => reply.ok(),
+        Step::Execute { attempt, mode, .. } => {
+            workspaces::execute(invocation, (call, *attempt, *mode), context, reply)?
+        }
+        Step::Prepare { attempt, workspaces, .. } if !workspaces.is_empty() => {
+            workspaces::prepare(invocation, (call, attempt), context)?;
+            reply.ok();
+        }
         Step::Prepare { attempt, .. } => {
             let mut trial = Trial::default();
-            supervisor::run(invocation, call, context, reply, Some(&mut trial))?;
+            supervisor::run(invocation, call, context, reply, RunMode::Trial(&mut trial))?;
             if !is_aborted(reply) {
                 store_intents(invocation, context, *attempt, trial);
             }
         }
-        Step::Decide { attempt, participants, .. } => {
-            supervisor::run(invocation, call, context, reply, None)?;
+        Step::Decide { attempt, participants, workspaces, .. } => {
+            if workspaces.is_empty() {
+                supervisor::run(invocation, call, context, reply, RunMode::Commit)?;
+            } else {
+                workspaces::apply(invocation, (call, attempt.id), context)?;
+                reply.ok();
+            }
             let mut slots = context.slots().iter_mut();
             if let Some(anchor) = slots.find(|it| it.slot() == attempt.anchor && !is_aborted(reply))
             {
@@ -105,7 +113,7 @@ fn store_intents(
     let mut messages = take(&mut deferred.messages);
     deferred.has_published = false;
     messages.append(&mut invocation.node.pubsub.key_events.messages(trial.events));
-    let mut payload = encode_messages(&messages);
+    let mut payload = messages::encode(&messages);
     let is_slow = invocation.offloaded.is_some();
     let locks = take(&mut deferred.locks);
     assert_eq!(locks.len(), trial.effects.len(), "a slot of a transaction has no locks");
@@ -137,16 +145,13 @@ fn finish(
         }
         FinishAction::Apply => {
             for payload in context.apply_intents(attempt.id)? {
-                let deferred = invocation.deferred.get_or_insert_default();
-                for message in decode_messages(&payload) {
-                    deferred.has_published |= message.audience != DeliveryScope::KeyEvent;
-                    deferred.messages.push(message);
-                }
+                messages::publish(invocation, &payload);
             }
         }
         FinishAction::Release => {
             for entries in context.slots() {
                 entries.close_ledger_record(attempt.id);
+                entries.take_workspace(attempt.id);
                 // The place may be that of a step of the next attempt. That step has to take a new one, or nothing would wake it.
                 if entries.leave_queue(attempt.arrival) {
                     node.slots.transactions.turn(attempt.arrival).send_modify(|_| ());
@@ -158,28 +163,4 @@ fn finish(
     context.slots().iter().for_each(|entries| wake_queue(node, entries));
     reply.ok();
     Ok(())
-}
-
-/// Encodes each message as the position of its kind in [`SCOPES`], its channel and its text. Both have their length in front.
-fn encode_messages(messages: &[Publication]) -> Vec<u8> {
-    let mut out = Vec::new();
-    for Publication { audience, channel, text } in messages {
-        let scope = SCOPES.iter().position(|it| it == audience);
-        out.push(scope.expect("commands publish only to channels") as u8);
-        put_bytes(&mut out, channel);
-        put_bytes(&mut out, text);
-    }
-    out
-}
-
-fn decode_messages(payload: &[u8]) -> impl Iterator<Item = Publication> {
-    let mut reader = ByteReader(payload);
-    std::iter::from_fn(move || {
-        let audience = *SCOPES.get(reader.number()? as usize)?;
-        Some(Publication {
-            audience,
-            channel: reader.bytes()?.into(),
-            text: reader.bytes()?.into(),
-        })
-    })
 }

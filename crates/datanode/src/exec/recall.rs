@@ -12,8 +12,10 @@ use crate::node::Node;
 #[inline(never)]
 pub(super) fn recall_for(node: &Node, call: &Call<'_>, slots: &[Slot]) -> bool {
     let leases = &node.slots.read_leases;
-    // The keys of an intent have had no lease since it was stored.
-    if call.is_finishing() || !slots.iter().any(|slot| leases.covers(*slot)) {
+    // The keys of an intent or a workspace have had no lease since they were locked.
+    if call.step.is_some_and(|it| it.slots().is_some())
+        || !slots.iter().any(|slot| leases.covers(*slot))
+    {
         return false;
     }
     // No step stops at the first lease, so that all recalls are under way at the same time.
@@ -54,15 +56,9 @@ fn for_covered_keys(
     mut visit: impl FnMut(Slot, &[u8]),
 ) {
     for key in call.keys() {
-        // A MOVE or COPY between unsharded databases has two slots, and its keys may be in both.
-        let slots = if slots.len() == 1 || call.db.is_unsharded() {
-            slots
-        } else {
-            &[call.db.slot_of(key)]
-        };
-        slots
-            .iter()
-            .filter(|slot| node.slots.read_leases.covers(**slot))
-            .for_each(|slot| visit(*slot, key));
+        let slot = if let [slot] = *slots { slot } else { call.db.slot_of(key) };
+        if node.slots.read_leases.covers(slot) {
+            visit(slot, key);
+        }
     }
 }

@@ -47,8 +47,13 @@ pub(crate) fn execute(
     // An error drops the hold. A command that needs an offload or room for its reply has locked its slots, so it may have a hold for those that it has looked
     // at. Dropping that hold is safe, because there is no reply, and the next attempt gets a hold of its own.
     debug_assert!(
-        matches!(result, Ok(()) | Err(NotRun::NeedsOffload | NotRun::Stalled(Stall::ReplyRoom)))
-            || invocation.hold.is_none(),
+        matches!(
+            result,
+            Ok(())
+                | Err(NotRun::NeedsOffload
+                    | NotRun::NeedsOtherSlots
+                    | NotRun::Stalled(Stall::ReplyRoom))
+        ) || invocation.hold.is_none(),
         "a command that was not admitted has a hold"
     );
     if node.slots.read_leases.is_used() && call.spec.is_write() && result.is_ok() {

@@ -3,13 +3,15 @@
 //! ```text
 //! read    = 0 since reply-bytes-max
 //! await   = 1 arrival
-//! prepare = 2 attempt reply-bytes-max
-//! decide  = 3 attempt reply-bytes-max slots
+//! prepare = 2 attempt reply-bytes-max workspaces
+//! decide  = 3 attempt reply-bytes-max workspaces participants
 //! finish  = (4 | 5 | 6) attempt slots       ASK, APPLY and RELEASE
+//! execute = 7 attempt reply-bytes-max workspaces mode
 //! ```
 //!
-//! The numbers are LEB128. `slots` is a length in bytes, and two bytes for each slot in ascending order.
+//! The numbers are LEB128. A list of slots is a length in bytes, and two bytes for each slot in ascending order.
 
+use annulet_commands::CallMode;
 use annulet_resp::Error;
 use annulet_ring::Slot;
 use annulet_store::CommitAttempt;
@@ -17,6 +19,15 @@ use annulet_store::varint::{ByteReader, put_number};
 
 /// The first word of the error that stands for a [`StepRefusal`].
 const REFUSAL_CODE: &str = "STEP";
+
+/// The modes of EXECUTE, in the order of their numbers.
+const MODES: [CallMode; 5] = [
+    CallMode::Read,
+    CallMode::Probe,
+    CallMode::Committed,
+    CallMode::Write { ignores_oom: false },
+    CallMode::Write { ignores_oom: true },
+];
 
 /// What a command does as a part of a request with keys in several slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,10 +37,17 @@ pub(crate) enum Step {
     Read { since: u64, reply_bytes_max: u64 },
     /// Waits until the command could run as PREPARE, and does not run it.
     Await { arrival: u64 },
-    /// Runs the command on trial, and stores an intent in each of its slots.
-    Prepare { attempt: CommitAttempt, reply_bytes_max: u64 },
-    /// Runs the command, and stores the decision in the anchor.
-    Decide { attempt: CommitAttempt, reply_bytes_max: u64, participants: Vec<Slot> },
+    /// Locks the keys of the command, and runs it in the attempt's workspaces. Those of the slots in `workspaces` must exist already.
+    Execute { attempt: CommitAttempt, reply_bytes_max: u64, workspaces: Vec<Slot>, mode: CallMode },
+    /// Runs the command on trial, and stores an intent in each of its slots. An interactive transaction has `workspaces` in place of a command.
+    Prepare { attempt: CommitAttempt, reply_bytes_max: u64, workspaces: Vec<Slot> },
+    /// Runs the command or applies the `workspaces`, and stores the decision in the anchor.
+    Decide {
+        attempt: CommitAttempt,
+        reply_bytes_max: u64,
+        workspaces: Vec<Slot>,
+        participants: Vec<Slot>,
+    },
     /// Works on the records that an attempt has in `slots`. The command is only a placeholder.
     Finish { action: FinishAction, attempt: CommitAttempt, slots: Vec<Slot> },
 }
@@ -49,7 +67,7 @@ pub(crate) enum StepRefusal {
     Changed,
     /// An older request holds or awaits a key in this slot.
     Conflict(Slot),
-    /// The attempt can no longer be decided.
+    /// The attempt can no longer be decided, or has lost a workspace.
     Denied,
     /// DECIDE has named several slots that have change records.
     NeedsIntents,
@@ -74,6 +92,20 @@ fn put_slots(out: &mut Vec<u8>, slots: &[Slot]) {
     out.extend(slots.iter().flat_map(|slot| slot.get().to_le_bytes()));
 }
 
+/// Appends what EXECUTE, PREPARE and DECIDE have in common.
+fn put_head(
+    out: &mut Vec<u8>,
+    kind: u8,
+    attempt: &CommitAttempt,
+    reply_bytes_max: u64,
+    workspaces: &[Slot],
+) {
+    out.push(kind);
+    attempt.encode(out);
+    put_number(out, reply_bytes_max);
+    put_slots(out, workspaces);
+}
+
 fn read_slots(reader: &mut ByteReader<'_>) -> Option<Vec<Slot>> {
     let (numbers, []) = reader.bytes()?.as_chunks() else { return None };
     let slots = numbers.iter().map(|it| Slot::new(u16::from_le_bytes(*it)));
@@ -85,21 +117,23 @@ impl Step {
     pub(crate) fn slots(&self) -> Option<&[Slot]> {
         match self {
             Self::Finish { slots, .. } => Some(slots),
-            Self::Read { .. } | Self::Await { .. } | Self::Prepare { .. } | Self::Decide { .. } => {
-                None
+            Self::Prepare { workspaces, .. } | Self::Decide { workspaces, .. } => {
+                Some(&workspaces[..]).filter(|it| !it.is_empty())
             }
+            Self::Read { .. } | Self::Await { .. } | Self::Execute { .. } => None,
         }
     }
 
     /// Returns whether the step's transaction may hold locks at other nodes, so that it must not wait for long.
     pub(crate) fn holds_locks(&self) -> bool {
-        matches!(self, Self::Prepare { .. } | Self::Decide { .. })
+        matches!(self, Self::Execute { .. } | Self::Prepare { .. } | Self::Decide { .. })
     }
 
     /// Refuses a reply of `bytes` if it exceeds the limit of the step.
     pub(super) fn check_reply(&self, bytes: usize) -> Result<(), Error> {
         match *self {
             Self::Read { reply_bytes_max, .. }
+            | Self::Execute { reply_bytes_max, .. }
             | Self::Prepare { reply_bytes_max, .. }
             | Self::Decide { reply_bytes_max, .. }
                 if bytes as u64 > reply_bytes_max =>
@@ -119,16 +153,16 @@ impl Step {
             Self::Await { arrival } => {
                 [1, *arrival].into_iter().for_each(|it| put_number(&mut out, it));
             }
-            Self::Prepare { attempt, reply_bytes_max } => {
-                out.push(2);
-                attempt.encode(&mut out);
-                put_number(&mut out, *reply_bytes_max);
+            Self::Prepare { attempt, reply_bytes_max, workspaces } => {
+                put_head(&mut out, 2, attempt, *reply_bytes_max, workspaces);
             }
-            Self::Decide { attempt, reply_bytes_max, participants } => {
-                out.push(3);
-                attempt.encode(&mut out);
-                put_number(&mut out, *reply_bytes_max);
+            Self::Decide { attempt, reply_bytes_max, workspaces, participants } => {
+                put_head(&mut out, 3, attempt, *reply_bytes_max, workspaces);
                 put_slots(&mut out, participants);
+            }
+            Self::Execute { attempt, reply_bytes_max, workspaces, mode } => {
+                put_head(&mut out, 7, attempt, *reply_bytes_max, workspaces);
+                out.extend(MODES.iter().position(|it| it == mode).map(|it| it as u8));
             }
             Self::Finish { action, attempt, slots } => {
                 out.push(*action as u8);
@@ -145,15 +179,26 @@ impl Step {
         let step = match reader.number()? {
             0 => Self::Read { since: reader.number()?, reply_bytes_max: reader.number()? },
             1 => Self::Await { arrival: reader.number()? },
-            2 => Self::Prepare {
-                attempt: CommitAttempt::decode(reader)?,
-                reply_bytes_max: reader.number()?,
-            },
-            3 => Self::Decide {
-                attempt: CommitAttempt::decode(reader)?,
-                reply_bytes_max: reader.number()?,
-                participants: read_slots(reader)?,
-            },
+            kind @ (2 | 3 | 7) => {
+                let attempt = CommitAttempt::decode(reader)?;
+                let reply_bytes_max = reader.number()?;
+                let workspaces = read_slots(reader)?;
+                match kind {
+                    2 => Self::Prepare { attempt, reply_bytes_max, workspaces },
+                    3 => Self::Decide {
+                        attempt,
+                        reply_bytes_max,
+                        workspaces,
+                        participants: read_slots(reader)?,
+                    },
+                    _ => Self::Execute {
+                        attempt,
+                        reply_bytes_max,
+                        workspaces,
+                        mode: *MODES.get(reader.number()? as usize)?,
+                    },
+                }
+            }
             kind => Self::Finish {
                 action: [FinishAction::Ask, FinishAction::Apply, FinishAction::Release]
                     .into_iter()
@@ -232,8 +277,19 @@ mod tests {
         for step in [
             Step::Read { since: 5, reply_bytes_max: u64::MAX },
             Step::Await { arrival: 1 << 60 },
-            Step::Prepare { attempt, reply_bytes_max: 4096 },
-            Step::Decide { attempt, reply_bytes_max: 1, participants: slots.clone() },
+            Step::Execute {
+                attempt,
+                reply_bytes_max: 9,
+                workspaces: vec![anchor],
+                mode: CallMode::Write { ignores_oom: true },
+            },
+            Step::Prepare { attempt, reply_bytes_max: 4096, workspaces: Vec::new() },
+            Step::Decide {
+                attempt,
+                reply_bytes_max: 1,
+                workspaces: vec![anchor],
+                participants: slots.clone(),
+            },
             Step::Finish { action: FinishAction::Release, attempt, slots },
         ] {
             let bytes = step.encode();

@@ -4,7 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_commands::Trial;
+use annulet_commands::{CallMode, OwnerAnswer, OwnerRequest, Trial};
 use annulet_commands::{
     CommandTable, Context, Denial, Flags, FunctionLibraries, LogLevel, Mode, NestedProgress,
     Outcome, PubSub, PubSubMessage, ScriptCache, Spec, Supervisor,
@@ -16,6 +16,7 @@ use annulet_store::{Db, Entries};
 use super::admission::{disk_error, no_replicas};
 use super::call::Call;
 use super::invocation::Invocation;
+use super::step::Step;
 use crate::durability::log_queue::LogQueue;
 use crate::node::Node;
 use crate::state::lock_time::recent_cpu_micros;
@@ -35,10 +36,23 @@ const OVERSHOOT_PER_REQUEST_BYTE: u64 = 4;
 const GROWTH_STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Most bytes of messages that a script or a transaction publishes. The buffer budget may allow less.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Most bytes of values that one command copies between slots. It keeps their request within the limits of a link.
+const FETCHED_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Longest message of `redis.log`, in bytes.
 const LOG_BYTES_MAX: usize = 1024;
 
+/// How the commands of a script, a transaction or a step run.
+pub(super) enum RunMode<'a> {
+    /// They take effect in the locked slots.
+    Commit,
+    /// They are rolled back in any case.
+    Trial(&'a mut Trial),
+    /// They are an interactive transaction, which this function connects to the owners of its keys.
+    Interactive(&'a dyn Fn(OwnerRequest) -> OwnerAnswer),
+}
+
 struct NodeSupervisor<'a> {
+    owners: Option<&'a dyn Fn(OwnerRequest) -> OwnerAnswer>,
     node: &'a Node,
     offloaded: Option<&'a OffloadedCall>,
     is_out_of_memory: bool,
@@ -47,7 +61,8 @@ struct NodeSupervisor<'a> {
     request_bytes: u64,
     /// The peak of the growth, which is included in the node's `uncommitted_bytes`.
     reported_bytes: Cell<usize>,
-    began_cpu_micros: u64,
+    /// The CPU time of the thread at the start, plus what the thread has spent on other work since.
+    began_cpu_micros: Cell<u64>,
     began_unix_micros: u64,
     pending: RefCell<PendingEffects>,
     /// The libraries at the first FCALL.
@@ -66,24 +81,36 @@ struct PendingEffects {
     monitored: MonitoredCalls,
 }
 
-/// Runs a script, a transaction or a step of a commit. After an error it has had no effect. With a `trial` it is always rolled back.
+/// Runs a script, a transaction or a step of a commit. After an error it has had no effect.
 #[inline(never)]
 pub(super) fn run(
     invocation: &mut Invocation<'_>,
     call: &Call<'_>,
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
-    trial: Option<&mut Trial>,
+    mode: RunMode<'_>,
 ) -> Outcome {
     let Invocation { node, offloaded, is_out_of_memory, .. } = *invocation;
+    let owners = if let RunMode::Interactive(owners) = mode { Some(owners) } else { None };
+    let ignores_oom = matches!(
+        call.step,
+        Some(Step::Execute { mode: CallMode::Write { ignores_oom: true }, .. })
+    );
+    if ignores_oom
+        && is_out_of_memory
+        && node.slots.keyspace().used_bytes() > overshoot_bytes_max(node)
+    {
+        return Err(overshoot_error());
+    }
     let supervisor = NodeSupervisor {
+        owners,
         node,
         offloaded,
-        is_out_of_memory,
+        is_out_of_memory: is_out_of_memory && !ignores_oom,
         reports_reads: call.tracker_id != 0,
         request_bytes: call.args.iter().map(|arg| arg.len() as u64).sum(),
         reported_bytes: Cell::new(0),
-        began_cpu_micros: recent_cpu_micros(),
+        began_cpu_micros: Cell::new(recent_cpu_micros()),
         began_unix_micros: clock::unix_micros(),
         pending: RefCell::default(),
         functions: OnceCell::new(),
@@ -91,14 +118,20 @@ pub(super) fn run(
     // Other writes keep the highest limit: they cannot be rolled back, and their replies hold only what they have removed or read.
     reply.limit(node.memory.budget.command_bytes_max() as usize);
     let start = reply.position();
-    let is_plain_trial = trial.is_some() && !call.spec.runs_other_commands();
+    let is_plain_trial = matches!(mode, RunMode::Trial(_)) && !call.spec.runs_other_commands();
     let work = |context: &mut Context<'_>| {
-        annulet_commands::run(context, call.spec, call.args, reply)?;
+        match owners {
+            Some(_) => annulet_commands::run_interactively(context, call.spec, call.args, reply)?,
+            None => annulet_commands::run(context, call.spec, call.args, reply)?,
+        }
         if is_plain_trial {
             context.add_events(call.spec, call.args);
         }
-        if let Some(fault) =
-            node.durability.log().and_then(LogQueue::fault).filter(|_| context.has_written())
+        if let Some(fault) = node
+            .durability
+            .log()
+            .and_then(LogQueue::fault)
+            .filter(|_| context.has_written() && owners.is_none())
         {
             return Err(disk_error(call, fault));
         }
@@ -107,18 +140,21 @@ pub(super) fn run(
         }
         call.step.map_or(Ok(()), |step| step.check_reply(reply.bytes_since(start)))
     };
-    let outcome = match trial {
-        Some(trial) => context.on_trial(&CommandTable, &supervisor, work).map(|it| *trial = it),
-        None => context.atomically(&CommandTable, &supervisor, work),
+    let outcome = match mode {
+        RunMode::Trial(trial) => context.on_trial(&CommandTable, &supervisor, trial, work),
+        RunMode::Commit | RunMode::Interactive(_) => {
+            context.atomically(&CommandTable, &supervisor, work)
+        }
     };
-    if !call.spec.runs_other_commands() {
+    // The coordinator counts the commands of EXECUTE.
+    if !call.spec.runs_other_commands() || matches!(call.step, Some(Step::Execute { .. })) {
         return outcome;
     }
     let PendingEffects { messages, mut calls, monitored, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);
     match &outcome {
         // It runs again, and its commands count then.
-        Err(error) if *error == Error::NeedsOffload || is_slot_lost => return outcome,
+        Err(error) if error.is_interruption() || is_slot_lost => return outcome,
         Err(error) => calls.add_error(error.to_string().as_bytes()),
         Ok(()) if messages.is_empty() => {}
         Ok(()) => {
@@ -132,6 +168,20 @@ pub(super) fn run(
     }
     *invocation.report.nested = Some(Box::new(calls));
     outcome
+}
+
+/// Returns the memory in bytes that the keys may reach through the writes of running scripts and transactions.
+fn overshoot_bytes_max(node: &Node) -> u64 {
+    let max = node.memory.max();
+    max.saturating_add(
+        (max / 8).max(OVERSHOOT_BYTES_MIN).min(node.memory.budget.command_bytes_max()),
+    )
+}
+
+fn overshoot_error() -> Error {
+    Error::other(
+        "OOM the script or transaction wrote far beyond 'maxmemory' and was rolled back. Write less at a time",
+    )
 }
 
 impl NodeSupervisor<'_> {
@@ -155,17 +205,13 @@ impl NodeSupervisor<'_> {
             self.reported_bytes.replace(bytes),
             bytes,
         );
-        let allowed = max
-            .saturating_sub(node.slots.keyspace().used_bytes())
-            .saturating_add(
-                (max / 8).max(OVERSHOOT_BYTES_MIN).min(node.memory.budget.command_bytes_max()),
-            )
+        let allowed = overshoot_bytes_max(node)
+            .saturating_sub(node.slots.keyspace().used_bytes().min(max))
             .saturating_add(OVERSHOOT_PER_REQUEST_BYTE * self.request_bytes);
         if stats::get(&node.slots.busy.uncommitted_bytes) <= allowed {
             return Ok(());
         }
-        let text = "OOM the script or transaction wrote far beyond 'maxmemory' and was rolled back. Write less at a time";
-        Err(Error::Other(text.to_owned()))
+        Err(overshoot_error())
     }
 }
 
@@ -265,6 +311,18 @@ impl Supervisor for NodeSupervisor<'_> {
         Ok(receivers)
     }
 
+    fn call_owners(&self, request: OwnerRequest) -> OwnerAnswer {
+        let owners = self.owners.ok_or(Error::NeedsOtherSlots)?;
+        let used_micros = self.cpu_micros();
+        let answer = owners(request);
+        self.began_cpu_micros.set(recent_cpu_micros().saturating_sub(used_micros));
+        answer
+    }
+
+    fn fetched_bytes_max(&self) -> usize {
+        (self.node.memory.budget.request_bytes_max() as usize).min(FETCHED_BYTES_MAX)
+    }
+
     fn inspect_channels(&self, command: PubSub, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         self.node.pubsub.broker.inspect(command, args, Mode::Standalone, reply)
     }
@@ -304,7 +362,7 @@ impl Supervisor for NodeSupervisor<'_> {
     }
 
     fn cpu_micros(&self) -> u64 {
-        recent_cpu_micros().saturating_sub(self.began_cpu_micros)
+        recent_cpu_micros().saturating_sub(self.began_cpu_micros.get())
     }
 
     fn unix_micros(&self) -> u64 {

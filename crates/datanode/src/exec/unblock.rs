@@ -5,12 +5,14 @@
 
 use std::collections::VecDeque;
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_resp::Reply;
+use annulet_resp::encoded::is_null;
 use annulet_store::KeyChange;
 use bytes::BytesMut;
 
 use super::admission::{Refusal, admit};
-use super::call::{Call, NotRun, RequestHead, is_null};
+use super::call::{Call, NotRun, RequestHead};
 use super::locked_slots::LockedSlots;
 use crate::blocked_clients::{BlockedRequest, DbKey, SharedCompletion, Waiter, WaiterState};
 use crate::exec::invocation::Invocation;
@@ -23,6 +25,8 @@ use crate::state::stats::Completion;
 /// The outcome of running a blocking request once.
 pub(super) enum Attempt {
     Served(SharedCompletion),
+    /// The request only reports elements, and has found enough for this many clients.
+    Reported(usize),
     /// The request has found no element.
     Waiting,
     /// The request is too slow for a worker, and has had no effect.
@@ -34,6 +38,11 @@ pub(super) enum Attempt {
 /// Runs a request once, unless it has waited and nothing has come for it.
 pub(super) fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> Attempt {
     let call = call_of(request);
+    if request.only_reports {
+        let available = call.spec.available(&mut locked.context(&call), call.args);
+        let is_wanted = available > 0 && !request.cancellation.is_cancelled();
+        return if is_wanted { Attempt::Reported(available) } else { Attempt::Waiting };
+    }
     let mut reply = BytesMut::new();
     if request.has_waited
         && (request.cancellation.is_cancelled()
@@ -65,6 +74,11 @@ pub(super) fn serve(node: &Node, changes: Vec<KeyChange>) {
     let _ = serve_keys(node, node.blocked.awaited(changes).into(), 0);
 }
 
+/// Serves the requests behind those that were told of an element, in case that element is still there. No slot may be locked.
+pub(crate) fn serve_unclaimed(node: &Node) {
+    let _ = serve_keys(node, node.blocked.take_unclaimed().into_iter().collect(), 0);
+}
+
 /// Tries a request, after those that arrived earlier if it would take an element from them. Fails if one of them is not admitted.
 pub(super) fn retry(node: &Node, waiter: &Waiter) -> Result<(), Refusal> {
     let mut keys = VecDeque::new();
@@ -90,6 +104,7 @@ pub(super) fn serve_keys(
     while let Some(key) = keys.pop_front() {
         let mut last = None;
         let mut step = QueueStep::Next;
+        let mut reported = 0;
         // Checked after each request too, which may have been offloaded.
         while !node.blocked.defer(&key)
             && step != QueueStep::Stop
@@ -100,6 +115,13 @@ pub(super) fn serve_keys(
             match step {
                 QueueStep::Next => step = try_serve(node, &waiter, Some(&key), &mut keys),
                 _ => waiter.wake.notify_one(),
+            }
+            if let QueueStep::Reported(available) = step {
+                reported += 1;
+                step = if reported < available { QueueStep::Next } else { QueueStep::Stop };
+                if !mutant::is(Mutant::M105) {
+                    node.blocked.note_unclaimed(&key);
+                }
             }
         }
         if let QueueStep::WakeAll(refusal) = step {
@@ -115,6 +137,8 @@ pub(super) fn serve_keys(
 enum QueueStep {
     /// Try the next request.
     Next,
+    /// The request was told that the key has enough for this many clients, and has taken nothing yet.
+    Reported(usize),
     /// Nothing is left for later requests.
     Stop,
     /// The slot is unavailable: the tasks of all requests try again when that has changed.
@@ -159,6 +183,11 @@ fn try_serve(
     };
     // The state has been locked throughout, so no other thread has seen it between the run and this line.
     *state = match attempt {
+        Attempt::Reported(available) => {
+            *state = WaiterState::Served(Gated::already_released(Completion::default().into()));
+            waiter.wake.notify_one();
+            return QueueStep::Reported(available);
+        }
         Attempt::Served(done) => WaiterState::Served(Gated::new(done, invocation.take_hold())),
         Attempt::Waiting | Attempt::Stalled => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,

@@ -26,6 +26,8 @@ pub(crate) enum WaitReason {
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
     AwaitingCommit,
+    /// The command uses keys outside its slots. Waiting does not help, because it has to run as an interactive transaction.
+    NeedsOtherSlots,
     /// No member of the cluster owns the slot.
     NoOwner,
     /// The slot's owner cannot be reached, or takes no commands now. The text says why.
@@ -36,6 +38,7 @@ impl From<NotRun> for WaitReason {
     fn from(reason: NotRun) -> Self {
         match reason {
             NotRun::Stalled(stall) => Self::Stalled(stall),
+            NotRun::NeedsOtherSlots => Self::NeedsOtherSlots,
             NotRun::NotOwner | NotRun::NeedsOffload => Self::Unavailable,
         }
     }
@@ -55,6 +58,7 @@ impl WaitReason {
             Self::StalledAtOwner(stall) => return note_stall(node, *stall, owner, since_ms),
             Self::Unavailable | Self::AwaitingCommit => (CauseKind::Migration, owner),
             Self::Overloaded | Self::Unreachable(_) => (CauseKind::Node, owner),
+            Self::NeedsOtherSlots => return,
             Self::UnreadReplies => (CauseKind::Memory, None),
             Self::NoOwner => (CauseKind::Failover, None),
         };
@@ -78,6 +82,7 @@ impl WaitReason {
             Self::UnreadReplies => Error::TryAgain {
                 reason: "Earlier replies are unread; the command did not run".to_owned(),
             },
+            Self::NeedsOtherSlots => Error::NeedsOtherSlots,
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
             Self::Unreachable(reason) => Error::TryAgain {
                 reason: format!(

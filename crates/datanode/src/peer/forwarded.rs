@@ -264,13 +264,13 @@ impl FrameHeader {
     /// Runs the first slow command in `pending` on a background thread. Returns the command's position in the forwarded batch, and its
     /// reply.
     ///
-    /// Returns `None` if there is no slow command, or if the command has not run and is still in `pending`.
+    /// Returns `None` if there is no slow command. After an error the command has not run, and is still in `pending`.
     pub(crate) async fn run_offloaded(
         &self,
         node: &Arc<Node>,
         pending: &mut PendingRequests,
         deadline: impl Fn() -> u64,
-    ) -> Option<(u32, Completion)> {
+    ) -> Option<(u32, Result<Completion, NotRun>)> {
         let (bytes, place) = pending.offloaded.take()?;
         let args = parse_request(&pending.requests[bytes.clone()])?;
         let head = RequestHead {
@@ -291,11 +291,14 @@ impl FrameHeader {
             priority: self.priority_of(pending.indices[place].0),
             ..OwnedCall::new(head, args)
         };
-        let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
+        let done = match fetch_and_offload(node, call, slots, deadline).await {
+            Ok(done) => done,
+            Err(reason) => return Some((pending.indices[place].0, Err(reason))),
+        };
         // No other task has `pending`, so its positions are still valid. Later commands on these slots have waited in it meanwhile.
         pending.requests.drain(bytes);
         pending.window_bytes = pending.window_bytes.saturating_sub(done.reply.len() as u32);
-        Some((pending.indices.remove(place).0, done))
+        Some((pending.indices.remove(place).0, Ok(done)))
     }
 
     /// Returns the call for the command at `index`, without its id and its step.
@@ -377,6 +380,18 @@ impl FrameHeader {
         }
     }
 
+    /// Appends an answer which returns all commands in `pending`, because the one at `first` needs other slots. No command overtakes it then.
+    pub(crate) fn return_all(&self, pending: PendingRequests, first: u32, out: &mut BytesMut) {
+        let results = ResultWriter::begin(out, self.id, self.count);
+        for (index, _) in pending.indices {
+            results.set(
+                out,
+                index,
+                if index == first { ForwardResult::NeedsOtherSlots } else { ForwardResult::Again },
+            );
+        }
+    }
+
     /// Returns what happens to a command that was tried and has not run.
     #[cold]
     fn defer_reason(
@@ -395,6 +410,7 @@ impl FrameHeader {
             NotRun::NotOwner if node.topology.view().version() >= self.topology => {
                 DeferReason::NotOwner
             }
+            NotRun::NeedsOtherSlots => DeferReason::NeedsOtherSlots,
             NotRun::Stalled(Stall::ReplyRoom) => DeferReason::Overloaded,
             _ if !may_wait => DeferReason::Overloaded,
             NotRun::NeedsOffload => DeferReason::NeedsOffload,
@@ -492,6 +508,9 @@ impl FrameHeader {
                 }
                 DeferReason::NotOwner => results.set(out, index, ForwardResult::NotOwner),
                 DeferReason::Overloaded => results.set(out, index, ForwardResult::Overloaded),
+                DeferReason::NeedsOtherSlots => {
+                    results.set(out, index, ForwardResult::NeedsOtherSlots)
+                }
                 DeferReason::Full => results.set(out, index, ForwardResult::Again),
             }
         }

@@ -18,6 +18,7 @@ mod request;
 pub(crate) mod scripts;
 mod sentinel;
 mod status;
+mod workspaces;
 
 pub(crate) use self::disk::DiskRequest;
 pub(crate) use self::keyspace::{ApplyCopy, CountDatabases, Gather, GatherPart, Scan};
@@ -26,6 +27,7 @@ pub(crate) use self::read_leases::{AcquireLeases, LeasedRead, RecallLeases, Rene
 pub(crate) use self::request::PeerRequest;
 pub(crate) use self::sentinel::AnnounceSwitch;
 pub(crate) use self::status::{AppliedVersion, CheckSettings, CountReplicas};
+pub(crate) use self::workspaces::RenewWorkspaces;
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use annulet_commands::Mode;
 use annulet_disk::{DataDirectory, open_value_store};
 use annulet_net::tcp::{self, DetachedTcpStream, ReservedPort, TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, http, task};
-use annulet_ring::{ShardedDatabases, Slot};
+use annulet_ring::Slot;
 use tokio::sync::{mpsc, watch};
 
 use super::ports::{BoundPorts, ClientPort};
@@ -373,11 +373,6 @@ impl DataNode {
     /// Stops the node at once; keys that are not on its disk are lost.
     pub fn stop(&self) {
         self.node.lifecycle.halt(&self.node.clients);
-    }
-
-    /// Returns which databases are sharded. The node knows that once it has [opened](Self::opened).
-    pub fn sharded_databases(&self) -> ShardedDatabases {
-        self.node.memory.commands.databases.sharded()
     }
 
     /// Returns the announced addresses of the node's ports.

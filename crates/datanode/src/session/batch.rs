@@ -121,7 +121,7 @@ impl ConnectionLoop {
         let db = node.memory.commands.databases.current(self.connection.session.db);
         if db != self.connection.session.db {
             self.connection.session.db = db;
-            self.dispatcher.transaction.note_mode_switch(&self.connection);
+            self.dispatcher.transaction.note_mode_switch();
         }
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);

@@ -1,7 +1,8 @@
 //! Decides how a request runs: at once, in the queues of its slots, or as a barrier.
 
 use annulet_commands::{
-    DenialContext, Flags, Group, Mode, NodeCommand, Run, Spec, Transaction, with_permissions,
+    CommandTable, DenialContext, Flags, Group, Mode, NodeCommand, Run, Spec, Transaction,
+    is_interactive, with_permissions,
 };
 use annulet_resp::Error;
 use annulet_ring::Slot;
@@ -11,12 +12,12 @@ use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
 use super::commands::transaction::TransactionState;
 use super::commands::{
-    acl, blocking, client_pause, cross_db_move, cross_slot, keyless, local, mode_switch, monitor,
-    node_lease, scan, scatter_gather, scripts, subscriptions, tracking, transaction,
+    acl, blocking, client_pause, keyless, local, mode_switch, monitor, node_lease, scripts,
+    subscriptions, tracking, transaction,
 };
 use super::connection::Connection;
 use super::connection::request::{BatchFlow, Request};
-use super::routing::{chunked, start};
+use super::routing::{chunked, scan, scatter_gather, start};
 use crate::exec::call::slots_of;
 use crate::exec::run;
 use crate::node::Node;
@@ -139,7 +140,6 @@ impl RequestDispatcher {
         }
         if let (Some(slot), Run::Keys(_), None) = (first_slot, spec.run, self.transaction.queue())
             && spec.keys.is_single()
-            && !request.is_transfer(node)
         {
             start::run_or_queue(connection, node, request, &[slot]);
             return BatchFlow::Continue;
@@ -161,9 +161,6 @@ impl RequestDispatcher {
             && subscriptions::waits_for_messages(connection, request)
         {
             return BatchFlow::Hold;
-        }
-        if db.is_unsharded() && !spec.keys.is_single() {
-            node.migration.mode_switch.note_request(db, spec, args, request.now_micros);
         }
         let timeout = blocking::timeout(spec, args);
         match spec.run {
@@ -188,7 +185,6 @@ impl RequestDispatcher {
             }
             _ if spec.runs_on_locked_slots(db)
                 && (timeout == Ok(None) || spec.keys.first(args).is_none())
-                && !request.is_transfer(node)
                 // A cluster client sends DBSIZE and the like to every node, so they must not be forwarded.
                 && !(connection.shared.mode == Mode::Cluster && matches!(spec.run, Run::Slots { .. }))
                 && !chunked::is_needed(request) =>
@@ -198,20 +194,13 @@ impl RequestDispatcher {
                 if slots.is_empty() && !is_idle {
                     return BatchFlow::Hold;
                 }
-                if spec.reads_across_slots()
-                    && slots.len() > 1
-                    && connection.shared.mode != Mode::Cluster
-                {
-                    if !is_idle {
-                        return BatchFlow::Hold;
-                    }
-                    cross_slot::spawn(&connection.shared, request);
-                    return BatchFlow::Continue;
-                }
                 if spec.group == Group::Scripting {
                     scripts::cache(node, request);
                 }
-                let is_remote = slots.iter().any(|slot| node.topology.is_remote(*slot));
+                // Only the interactive path is atomic for these, also if this node has all their slots.
+                let is_spread = slots.len() > 1 && is_interactive(&CommandTable, spec, args, db);
+                let is_remote =
+                    is_spread || slots.iter().any(|slot| node.topology.is_remote(*slot));
                 if is_remote {
                     let routes = connection.shared.routing.worker.routes.borrow();
                     slots.iter().for_each(|slot| routes.prefetch(*slot));
@@ -224,8 +213,7 @@ impl RequestDispatcher {
             _ if !is_idle => return BatchFlow::Hold,
             Run::PubSub(command) => return self.subscriber.run(connection, node, command, request),
             Run::Blocking(_) => blocking::spawn(&connection.shared, request),
-            Run::Split { .. } => chunked::spawn(&connection.shared, request),
-            Run::Keys(_) => cross_db_move::spawn(&connection.shared, request),
+            Run::Keys(_) | Run::Split { .. } => chunked::spawn(&connection.shared, request),
             Run::Slots { .. } => scatter_gather::spawn(&connection.shared, request),
             Run::Scan => scan::spawn(&connection.shared, request),
         }

@@ -56,13 +56,22 @@ impl<'a> Retry<'a> {
         self.since_ms = clock::boot_millis();
     }
 
+    /// Leaves some milliseconds in which the command has worked out of its timeout.
+    pub(super) fn postpone(&mut self, worked_ms: u64) {
+        self.since_ms += worked_ms;
+    }
+
     /// Sleeps before the command's next attempt: for the back-off delay, or until the state or ownership of slots changes on this
     /// node. If the deadline has passed but `reason` is expected to go away, as in a migration or a failover, the timeout restarts.
     /// Unless the owner is unreachable, the end of a key lock or of a recalled lease ends the sleep too.
     ///
     /// # Errors
-    /// Returns the error for the client if the deadline has passed and the timeout does not restart.
+    /// Returns the error for the client if the deadline has passed and the timeout does not restart. A command that needs
+    /// other slots gets [`Error::NeedsOtherSlots`] at once.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
+        if *reason == WaitReason::NeedsOtherSlots {
+            return Err(Error::NeedsOtherSlots);
+        }
         let pause = self.backoff.next_wait().min(notify::until(self.deadline()));
         let owner = self.node.topology.view().owner(slot).cloned();
         let _ = match reason {
@@ -92,7 +101,7 @@ impl<'a> Retry<'a> {
             WaitReason::Overloaded | WaitReason::UnreadReplies => true,
             // An attempt to connect takes a while, and the slot may have got another owner meanwhile.
             WaitReason::Unreachable(_) => tried.is_some() && tried != self.tried,
-            WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
+            WaitReason::AwaitingCommit | WaitReason::NoOwner | WaitReason::NeedsOtherSlots => false,
         };
         if !ends_by_itself {
             self.failed_slot = Some(slot);

@@ -4,6 +4,8 @@
 //! ([`forward`]), is [split] between several owners, is [committed](commit) in steps, or
 //! is [offloaded](offload) to a background thread.
 //!
+//! A command on all keys [scans](scan) the slots one after the other, or [asks all owners](scatter_gather) at once.
+//!
 //! A command that could overtake an earlier one on another slot first waits in the connection's backlog ([`pipeline`]).
 //!
 //! A frame of forwarded commands leaves through the worker's [outbox], where identical reads are [coalesced](coalesce). The owner's
@@ -11,6 +13,7 @@
 
 pub(super) mod backpressure;
 pub(super) mod chunked;
+mod cluster_flush;
 mod coalesce;
 pub(super) mod commit;
 pub(super) mod forward;
@@ -22,5 +25,7 @@ mod outbox;
 pub(super) mod owners;
 mod pipeline;
 mod response;
+pub(super) mod scan;
+pub(super) mod scatter_gather;
 pub(super) mod split;
 pub(super) mod start;

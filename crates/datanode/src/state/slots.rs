@@ -6,7 +6,7 @@ pub(crate) mod paused;
 mod read_leases;
 pub(crate) mod slot_stats;
 mod stale_replicas;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::sync::OnceLock;
 

@@ -10,7 +10,6 @@ mod hot_slots;
 mod latency_spikes;
 pub(crate) mod monitored_calls;
 mod report;
-mod sharding_refusals;
 mod slot_loads;
 mod slow_log;
 
@@ -35,7 +34,6 @@ pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{
     CallCount, CallReport, Completion, Lookups, NestedCalls, ReadKeys, Timing,
 };
-use self::sharding_refusals::ShardingRefusals;
 use self::slot_loads::SlotLoads;
 pub(crate) use self::slow_log::{LoggedCause, SlowCall, SlowLog, password_predicate};
 use super::stall::Stall;
@@ -57,7 +55,6 @@ pub(crate) struct Stats {
     pub(crate) calls: CommandCounters,
     /// Error replies.
     pub(crate) errors: ErrorCounts,
-    pub(crate) sharding_refusals: ShardingRefusals,
     /// For each [`Stall`], the number of attempts to run a command that it has delayed.
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
@@ -266,7 +263,6 @@ impl Stats {
         self.errors.reset();
         self.delays.reset();
         self.refusals.reset();
-        self.sharding_refusals.reset();
         self.stalls.iter().for_each(|count| count.store(0, Relaxed));
         self.lock_micros_max.store(0, Relaxed);
     }

@@ -228,13 +228,6 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         }
         sums
     };
-    if old.is_unsharded() {
-        let (command, has_run_scripts) =
-            node.migration.mode_switch.recent_usage(old.number(), clock::unix_millis() / 1000);
-        // The name of an internal command, such as that of a transaction, begins with a star.
-        measured.cross_slot_command = command.map(|it| it.trim_start_matches('*').to_uppercase());
-        measured.has_run_scripts = has_run_scripts;
-    }
     Ok(Measurement {
         bytes: old_bytes.iter().sum(),
         old_bytes: by_node(&old_bytes),

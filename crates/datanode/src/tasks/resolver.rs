@@ -1,6 +1,7 @@
 //! Finishes the attempts of [transactions](annulet_cluster::transaction) whose coordinators have failed or are too slow.
 //!
-//! The task looks at the intents and decisions in the slots that this node owns. It also sweeps the queues for key locks.
+//! The task looks at the intents and decisions in the slots that this node owns. It also removes the places in the queues for key locks and
+//! the workspaces that nobody renews, and serves the blocked clients behind one that was told of an element and has not taken it.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -12,12 +13,14 @@ use std::time::Duration;
 use annulet_cluster::transaction::{CommitPhase, StepOutcome};
 use annulet_net::clock;
 use annulet_ring::Slot;
-use annulet_store::{CommitAttempt, TransactionId};
+use annulet_store::{CommitAttempt, TransactionId, Workspace};
 
 use crate::exec::key_locks::wake_queue;
 use crate::exec::step::FinishAction;
+use crate::exec::unblock;
 use crate::node::Node;
 use crate::peer::steps::{DECISION_TRUSTED_MS, StepSender};
+use crate::state::slots::transactions::WORKSPACE_LEASE_MS;
 use crate::state::workers::Worker;
 use crate::util::time_slice::TimeSlice;
 
@@ -52,6 +55,7 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
             tokio::time::sleep(INTERVAL).await;
             if node.slots.has_keyspace() {
                 open = examine(&node, &worker, open).await;
+                unblock::serve_unclaimed(&node);
             }
             if round % INTERVALS_PER_COOL_DOWN == 0 {
                 node.slots.transactions.cool_down();
@@ -102,15 +106,19 @@ async fn examine(
     open
 }
 
-/// Sweeps the queues, and returns the attempts that have records in this node's slots, each with those slots in ascending order.
+/// Sweeps the queues and the workspaces, and returns the attempts that have records in this node's slots, each with those slots in ascending order.
 async fn collect(node: &Node) -> BTreeMap<TransactionId, (CommitAttempt, Vec<Slot>)> {
     let mut attempts = BTreeMap::new();
     let mut has_queue = false;
+    let is_abandoned = |workspace: &Workspace| {
+        workspace.used_ms + WORKSPACE_LEASE_MS <= clock::boot_millis()
+            && node.slots.transactions.renewal(workspace.record.attempt.id).is_none()
+    };
     let mut time_slice = TimeSlice::new();
     for slot in node.slots.keyspace().slots_with_ledger() {
         if let Some(mut guard) = node.slots.lock(slot) {
             has_queue |= guard.entries().has_queue();
-            if guard.entries().sweep_queue() {
+            if guard.entries().drop_workspaces(is_abandoned) | guard.entries().sweep_queue() {
                 wake_queue(node, &guard.entries());
             }
             if guard.companion().serves() {

@@ -153,9 +153,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
         let mut args = annulet_resp::OwnedArgs::default();
         words.iter().for_each(|word| args.push(word));
         let args = args.as_args();
-        let spec = annulet_commands::resolve(args)
-            .ok()
-            .or_else(|| annulet_commands::find_internal(args.name()));
+        let spec = annulet_commands::resolve_checked(&annulet_commands::CommandTable, args).ok();
         let call = Call {
             tracker_id: 0,
             routed_by: crate::state::slots::fence::NOT_FORWARDED,

@@ -69,10 +69,8 @@ fn every_error_has_its_exact_text() {
         ),
         (Error::HelloOption { option: text("FOO") }, "ERR Syntax error in HELLO option 'FOO'"),
         (
-            Error::CrossSlot { db: 2 },
-            "CROSSSLOT Keys in request don't hash to the same slot. Database 2 is sharded: \
-             give the keys one {hash tag}, as in {user:1}:name and {user:1}:mail, \
-             or use an unsharded database (by default 1 to 15; \"annulet unshard 2\" switches this one)",
+            Error::CrossSlot,
+            "CROSSSLOT Keys in request don't hash to the same slot. Give them one {hash tag}, or use the client port, which takes any keys",
         ),
         (Error::Moved { slot: 12182, address: text("10.0.0.1:7101") }, "MOVED 12182 10.0.0.1:7101"),
         (Error::TryAgain { reason: text("the slot is moving") }, "TRYAGAIN the slot is moving"),

@@ -80,14 +80,20 @@ fn check_balances(operations: &[Operation]) -> Result<(), String> {
 /// Checks that every popped element was pushed by a command that was not refused, and is popped only once.
 fn check_deliveries(operations: &[Operation]) -> Result<(), String> {
     let pushed = |operation: &Operation| match operation.command {
-        Command::Push { value, .. } if operation.completion != Completion::Refused => Some(value),
+        Command::Push { value, .. } | Command::PushTo { value, .. }
+            if operation.completion != Completion::Refused =>
+        {
+            Some(value)
+        }
         _ => None,
     };
     let mut undelivered: BTreeSet<i64> = operations.iter().filter_map(pushed).collect();
     for (Operation { object, command, ended, .. }, reply) in replies(operations) {
         let element = match (command, reply) {
             (Command::Pop { .. }, _) => number(reply),
-            (Command::BlockingPop, RawReply::Array(pair)) => pair.last().and_then(number),
+            (Command::BlockingPop | Command::BlockingPopAny, RawReply::Array(pair)) => {
+                pair.last().and_then(number)
+            }
             _ => None,
         };
         if let Some(element) = element

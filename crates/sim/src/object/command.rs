@@ -15,6 +15,9 @@ const TRANSFER_SCRIPT: &str = "local from = redis.call('DECRBY', KEYS[1], ARGV[1
      return {from, redis.call('INCRBY', KEYS[2], ARGV[1])}";
 const BALANCES_SCRIPT: &str =
     "local all = {} for i, key in ipairs(KEYS) do all[i] = redis.call('GET', key) end return all";
+/// Declares no key, and writes what it has read.
+const SWAP_SCRIPT: &str = "local a, b = redis.call('GET', ARGV[1]) or 0, redis.call('GET', ARGV[2]) or 0 \
+     redis.call('SET', ARGV[1], b) redis.call('SET', ARGV[2], a) return redis.call('MGET', ARGV[1], ARGV[2])";
 
 /// An end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +65,12 @@ pub(crate) enum Command {
     DeleteAll,
     GetOne { member: u8 },
     IncrementOne { member: u8 },
+    Swap { first: u8, second: u8 },
+    Copy { from: u8, to: u8 },
+    ReadLists,
+    PushTo { member: u8, value: i64 },
+    BlockingPopAny,
+    BlockingMove { from: u8, to: u8 },
     FlushBySwitch,
 }
 
@@ -77,6 +86,7 @@ impl Command {
             ObjectKind::Stream => Self::StreamRead,
             ObjectKind::Bank => Self::Balances { by: Atomicity::Transaction },
             ObjectKind::Spread => Self::GetAll,
+            ObjectKind::SpreadQueue => Self::ReadLists,
         }
     }
 
@@ -87,21 +97,23 @@ impl Command {
             true => (ListEnd::Left, Atomicity::Transaction),
             false => (ListEnd::Right, Atomicity::Script),
         };
+        let next = (member + 1) % MEMBERS;
         // Pops are more frequent than pushes, so that lists stay short and blocking pops have to wait.
         match (kind, random.below(10)) {
             (ObjectKind::Bank, 0..3) => Self::Balances { by },
             (_, 0) => Self::read(kind),
-            (ObjectKind::Spread, 1) => Self::Balances { by: Atomicity::Transaction },
+            (ObjectKind::Spread, 1) => Self::Balances { by },
             (ObjectKind::Spread, 2) if member == 0 => Self::DeleteAll,
             (ObjectKind::Spread, 2) => Self::CountAll,
             (ObjectKind::Spread, 3..5) => Self::SetAll { value },
             (ObjectKind::Spread, 5) => Self::IncrementOne { member },
-            (ObjectKind::Spread, _) => Self::Transfer {
-                from: member,
-                to: (member + 1) % MEMBERS,
-                amount: value,
-                by: Atomicity::Transaction,
-            },
+            (ObjectKind::Spread, 6) if by == Atomicity::Script => {
+                Self::Swap { first: member, second: next }
+            }
+            (ObjectKind::Spread, 6) => Self::Copy { from: member, to: next },
+            (ObjectKind::SpreadQueue, 1..5) => Self::PushTo { member, value },
+            (ObjectKind::SpreadQueue, 5) => Self::BlockingMove { from: member, to: next },
+            (ObjectKind::SpreadQueue, _) => Self::BlockingPopAny,
             (ObjectKind::Register, _) => Self::Set { value },
             (ObjectKind::Lock, 1..5) => Self::Lock { holder },
             (ObjectKind::Lock, _) => Self::Unlock { holder },
@@ -118,8 +130,8 @@ impl Command {
             (ObjectKind::Queue, 1..5) => Self::Push { end: ListEnd::Right, value },
             (ObjectKind::Queue, _) => Self::BlockingPop,
             (ObjectKind::Stream, _) => Self::StreamAdd { value },
-            (ObjectKind::Bank, _) => {
-                Self::Transfer { from: member, to: (member + 1) % MEMBERS, amount: value, by }
+            (ObjectKind::Bank | ObjectKind::Spread, _) => {
+                Self::Transfer { from: member, to: next, amount: value, by }
             }
         }
     }
@@ -158,6 +170,22 @@ impl Command {
             }
             Self::GetOne { member } => format!("GET {key}:{member}"),
             Self::IncrementOne { member } => format!("INCR {key}:{member}"),
+            Self::Swap { first, second } => {
+                return script(SWAP_SCRIPT, &format!("0 {key}:{first} {key}:{second}"));
+            }
+            Self::Copy { from, to } => format!("COPY {key}:{from} {key}:{to} REPLACE"),
+            Self::ReadLists => {
+                return transaction(&Vec::from_iter(
+                    (0..MEMBERS).map(|it| format!("LRANGE {key}:{it} 0 -1")),
+                ));
+            }
+            Self::PushTo { member, value } => format!("RPUSH {key}:{member} {value}"),
+            Self::BlockingPopAny => {
+                format!("BLPOP {} {BLOCKING_TIMEOUT}", members(&format!("{key}:")).join(" "))
+            }
+            Self::BlockingMove { from, to } => {
+                format!("BLMOVE {key}:{from} {key}:{to} LEFT RIGHT {BLOCKING_TIMEOUT}")
+            }
             Self::Set { value } => format!("SET {key} {value}"),
             Self::Lock { holder } => format!("SET {key} {holder} NX"),
             Self::Unlock { holder } => return script(UNLOCK_SCRIPT, &format!("1 {key} {holder}")),

@@ -15,6 +15,8 @@ pub(crate) struct ObjectState {
     members: BTreeMap<u8, i64>,
     /// The elements of a list, or the values of the entries of a stream.
     elements: VecDeque<i64>,
+    /// The lists of a spread queue.
+    lists: [VecDeque<i64>; MEMBERS as usize],
     /// Number of entries that were trimmed from a stream.
     trimmed: usize,
 }
@@ -76,6 +78,25 @@ impl ObjectState {
                 Some(value) => RawReply::Array(vec![bulk(key), bulk(value)]),
                 None => RawReply::Null,
             },
+            Command::Swap { first, second } => {
+                let values = [self.add(second, 0), self.add(first, 0)];
+                self.members.extend([first, second].into_iter().zip(values));
+                RawReply::Array(values.map(bulk).to_vec())
+            }
+            Command::Copy { from, to } => flag(
+                self.members.get(&from).copied().map(|it| self.members.insert(to, it)).is_some(),
+            ),
+            Command::ReadLists => RawReply::Array(
+                self.lists
+                    .iter()
+                    .map(|it| RawReply::Array(it.iter().map(bulk).collect()))
+                    .collect(),
+            ),
+            Command::PushTo { member, value } => self.push(member, value),
+            Command::BlockingPopAny => self.pop_any(key).unwrap_or(RawReply::Null),
+            Command::BlockingMove { from, to } => optional(
+                self.lists[usize::from(from)].pop_front().inspect(|it| _ = self.push(to, *it)),
+            ),
             Command::StreamRead => {
                 RawReply::Array((self.trimmed..).zip(&self.elements).map(stream_entry).collect())
             }
@@ -93,6 +114,18 @@ impl ObjectState {
                 RawReply::Array(balances.map(RawReply::Integer).to_vec())
             }
         }
+    }
+
+    fn push(&mut self, member: u8, value: i64) -> RawReply {
+        let list = &mut self.lists[usize::from(member)];
+        list.push_back(value);
+        RawReply::Integer(list.len() as i64)
+    }
+
+    fn pop_any(&mut self, key: &str) -> Option<RawReply> {
+        let (member, value) =
+            self.lists.iter_mut().enumerate().find_map(|(at, it)| Some((at, it.pop_front()?)))?;
+        Some(RawReply::Array(vec![bulk(format!("{key}:{member}")), bulk(value)]))
     }
 
     fn add(&mut self, member: u8, amount: i64) -> i64 {

@@ -335,7 +335,7 @@ impl Evictor {
         if !is_candidate {
             return false;
         }
-        if slot.is_locked(entry.db(), entry.key(), true) {
+        if slot.is_locked(entry.key(), true) {
             round.evicted.has_skipped = true;
             return false;
         }

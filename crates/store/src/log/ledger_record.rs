@@ -37,7 +37,7 @@ pub struct CommitAttempt {
     pub patience_ms: u64,
 }
 
-/// A shared or an exclusive lock on one key of the sharded databases, or on all keys of a slot.
+/// A shared or an exclusive lock on one key, or on all keys of a slot.
 ///
 /// It names its key by a hash that is the same in every release. Two keys with the same hash only share their lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,7 +62,7 @@ pub struct LedgerRecord {
 }
 
 impl KeyLock {
-    /// Returns the lock on a key name, in all sharded databases. Without a key, it returns the lock on the whole slot.
+    /// Returns the lock on a key name, in all databases of its slot. Without a key, it returns the lock on the whole slot.
     pub fn new(key: Option<&[u8]>, is_exclusive: bool) -> Self {
         let name = key.map_or(0, |key| XxHash3_64::oneshot(key).max(2) & !1);
         Self(name | u64::from(is_exclusive))
@@ -70,6 +70,15 @@ impl KeyLock {
 
     fn name(self) -> u64 {
         self.0 & !1
+    }
+
+    pub(crate) fn is_exclusive(self) -> bool {
+        self.0 & 1 == 1
+    }
+
+    /// Returns whether one of `held`, which are in ascending order, allows all that this lock allows.
+    pub(crate) fn is_covered_by(self, held: &[KeyLock]) -> bool {
+        [self.0, self.0 | 1, self.0 & 1, 1].iter().any(|it| held.binary_search(&Self(*it)).is_ok())
     }
 
     /// Returns whether this lock and one of `others`, which are in ascending order, cannot be held at the same time.

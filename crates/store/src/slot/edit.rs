@@ -132,7 +132,7 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
             let db = self.db;
             let key = self.key;
             let record = |entries: &mut Entries<'_>| entries.record_edit::<T>(db, key, edit);
-            self.entries.record_for_watchers(db, key, |watcher| watcher.is_strict, record);
+            self.entries.record_unnoticed(db, key, record);
         } else {
             self.entries.record_edit::<T>(self.db, self.key, edit);
         }
@@ -205,8 +205,7 @@ impl Entries<'_> {
         let due: Vec<Vec<u8>> = due.into_iter().map(|field| field.name.to_vec()).collect();
         for field in &due {
             let edit = HashEdit::Remove { field };
-            let record = |entries: &mut Self| entries.record_edit::<Hash>(db, &key, edit);
-            self.record_for_watchers(db, &key, |watcher| !watcher.is_strict, record);
+            self.record_edit::<Hash>(db, &key, edit);
             self.set_latest_change_kind(ChangeKind::FieldExpired);
             self.save_edit(db, &key, &hash, edit);
             hash.apply(edit);

@@ -305,9 +305,9 @@ impl Entries<'_> {
     #[inline(never)]
     fn live_after_expiry(&mut self, now: UnixMillis, index: usize) -> Option<usize> {
         let is_expired = self.tables.get(index)?.is_expired(now);
-        let (db, key) = self.tables.get(index).map(|it| (it.db(), it.key()))?;
+        let key = self.tables.get(index)?.key();
         // The effects of an intent fit only the entry as it is now.
-        if self.metadata.stage() == ExportStage::Complete || self.is_locked(db, key, false) {
+        if self.metadata.stage() == ExportStage::Complete || self.is_locked(key, false) {
             // The entry stays, but readers see a change.
             self.stamp(Some(key));
             return (!is_expired).then_some(index);

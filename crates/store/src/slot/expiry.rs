@@ -206,7 +206,7 @@ impl Entries<'_> {
         let fields = entry.next_field_deadline();
         let has_passed = |deadline: Option<UnixMillis>| deadline.is_some_and(|at| at <= now);
         if (has_passed(own) || has_passed(fields))
-            && (self.shared.is_hidden(entry.db()) || self.is_locked(entry.db(), entry.key(), false))
+            && (self.shared.is_hidden(entry.db()) || self.is_locked(entry.key(), false))
         {
             return Some((UnixMillis(now.0 + HIDDEN_DELAY_MS), entry.allocated_bytes()));
         }
@@ -224,10 +224,7 @@ impl Entries<'_> {
     pub(crate) fn expire(&mut self, index: usize) {
         let Some(entry) = self.take(index) else { return };
         self.metadata.count_expired();
-        let db = entry.db();
-        let key = entry.key();
-        let record = |entries: &mut Self| entries.record(Effect::Delete { db, key });
-        self.record_for_watchers(db, key, |watcher| !watcher.is_strict, record);
+        self.record(Effect::Delete { db: entry.db(), key: entry.key() });
         self.set_latest_change_kind(ChangeKind::Expired);
         self.discard(Some(entry));
     }

@@ -1,4 +1,5 @@
-//! The *ledger* of a slot: the intents and decisions of transactions across slots, and the queue for the keys that the intents lock.
+//! The *ledger* of a slot: the intents, decisions and [workspaces](super::workspace) of transactions across slots, and the queue for
+//! the keys that they lock.
 //!
 //! This is the only place that has key locks. The caller asks for [rivals](SlotGuard::rivals) before a command runs. Inside the store,
 //! eviction, spilling and expiry skip the keys that are [locked](Entries::is_locked).
@@ -15,8 +16,8 @@ use annulet_ring::{SLOT_COUNT, Slot};
 use smallvec::SmallVec;
 
 use crate::log::{Effect, KeyLock, KeyLocks, LedgerRecord, TransactionId};
-use crate::primitives::{Db, UnixMillis};
-use crate::slot::{Entries, SlotGuard};
+use crate::primitives::UnixMillis;
+use crate::slot::{Entries, SlotGuard, Workspace};
 
 /// Only this many of the oldest requests are told that they are [next](Entries::next_in_queue), because each is compared with all
 /// before it. The others move up, or find out when they renew their places.
@@ -26,8 +27,16 @@ const WOKEN_MAX: usize = 32;
 #[derive(Default)]
 pub(crate) struct Ledger {
     records: SmallVec<LedgerRecord, 1>,
+    workspaces: Vec<Workspace>,
     /// In the order of arrival.
     queue: Vec<QueuePlace>,
+}
+
+impl Ledger {
+    /// Returns the records that may hold locks.
+    fn holders(&self) -> impl Iterator<Item = &LedgerRecord> {
+        self.records.iter().chain(self.workspaces.iter().map(|it| &it.record))
+    }
 }
 
 /// A request that waits for locked keys.
@@ -75,18 +84,38 @@ fn conflict(wanted: &[KeyLock], others: &[KeyLock]) -> bool {
 }
 
 impl<S> SlotGuard<'_, S> {
-    /// Returns the requests that hold or await a lock which conflicts with one of `locks`. Each is given as its arrival, and whether it
-    /// holds the lock. The holders come first, and then the others, oldest first.
-    pub fn rivals(&self, locks: &[KeyLock]) -> impl Iterator<Item = (u64, bool)> {
+    /// Returns the requests that hold or await a lock which conflicts with one of `locks`, except for the attempt `own`. Each is given as its
+    /// arrival, and whether it holds the lock. The holders come first, and then the others, oldest first.
+    pub fn rivals(
+        &self,
+        locks: &[KeyLock],
+        own: Option<TransactionId>,
+    ) -> impl Iterator<Item = (u64, bool)> {
         self.metadata().ledger().into_iter().flat_map(move |ledger| {
-            let holders = ledger.records.iter().filter(move |it| conflict(locks, &it.locks));
+            let others = ledger.holders().filter(move |it| Some(it.attempt.id) != own);
+            let holders = others.filter(move |it| conflict(locks, &it.locks));
             let waiters = ledger.queue.iter().filter(move |it| conflict(locks, &it.locks));
             let holders = holders.map(|it| (it.attempt.arrival, true));
             holders.chain(waiters.map(|it| (it.arrival, false)))
         })
     }
 
-    /// Returns whether the slot has an intent, a decision, or a request in its queue. Returns false while it is checked out.
+    /// Returns the attempts whose workspaces hold a lock which conflicts with one of `locks`.
+    pub fn rival_workspaces(&self, locks: &[KeyLock]) -> impl Iterator<Item = TransactionId> {
+        let records = self.workspaces().iter().map(|it| &it.record);
+        records.filter(|it| conflict(locks, &it.locks)).map(|it| it.attempt.id)
+    }
+
+    /// Returns the workspace of an attempt.
+    pub fn workspace(&self, id: TransactionId) -> Option<&Workspace> {
+        self.workspaces().iter().find(|it| it.record.attempt.id == id)
+    }
+
+    fn workspaces(&self) -> &[Workspace] {
+        self.metadata().ledger().map_or(&[], |ledger| &ledger.workspaces)
+    }
+
+    /// Returns whether the slot has an intent, a decision, a workspace, or a request in its queue. Returns false while it is checked out.
     #[inline]
     pub fn has_ledger(&self) -> bool {
         self.metadata().ledger().is_some()
@@ -104,13 +133,43 @@ impl Entries<'_> {
         self.ledger_records().iter().find(|it| it.attempt.id == id)
     }
 
-    /// Returns whether an intent keeps a key from being read, or with `to_change` from being changed.
+    /// Returns what [`apply_intent`](Self::apply_intent) would apply: the intent of an attempt, or the record of its workspace.
+    pub fn intent(&self, id: TransactionId) -> Option<&LedgerRecord> {
+        self.metadata.ledger()?.holders().find(|it| it.attempt.id == id)
+    }
+
+    /// Returns whether a transaction keeps a key from being read, or with `to_change` from being changed.
     #[inline]
-    pub(crate) fn is_locked(&self, db: Db, key: &[u8], to_change: bool) -> bool {
+    pub(crate) fn is_locked(&self, key: &[u8], to_change: bool) -> bool {
         self.metadata.ledger().is_some_and(|ledger| {
             let lock = KeyLock::new(Some(key), to_change);
-            !db.is_unsharded() && ledger.records.iter().any(|it| lock.conflicts_with(&it.locks))
+            ledger.holders().any(|it| lock.conflicts_with(&it.locks))
         })
+    }
+
+    /// Removes the workspace of an attempt, and so lifts its locks.
+    pub fn take_workspace(&mut self, id: TransactionId) -> Option<Workspace> {
+        let workspaces = &mut self.metadata.ledger_mut()?.workspaces;
+        let index = workspaces.iter().position(|it| it.record.attempt.id == id)?;
+        let workspace = workspaces.swap_remove(index);
+        self.shared.used.add(-(workspace.memory_bytes() as i64));
+        self.drop_ledger_if_empty();
+        Some(workspace)
+    }
+
+    /// Stores a workspace, whose locks have no rival among the holders.
+    pub fn put_workspace(&mut self, workspace: Workspace) {
+        self.shared.used.add(workspace.memory_bytes() as i64);
+        self.ledger_or_new().workspaces.push(workspace);
+    }
+
+    /// Removes the workspaces for which `is_dropped` holds. Returns whether there was one.
+    pub fn drop_workspaces(&mut self, is_dropped: impl Fn(&Workspace) -> bool) -> bool {
+        let workspaces = self.metadata.ledger().into_iter().flat_map(|it| &it.workspaces);
+        let dropped: Vec<_> =
+            workspaces.filter(|it| is_dropped(it)).map(|it| it.record.attempt.id).collect();
+        dropped.iter().for_each(|id| drop(self.take_workspace(*id)));
+        !dropped.is_empty()
     }
 
     /// Stores an intent or a decision. The caller has made sure that its locks have no rival among the holders.
@@ -135,14 +194,22 @@ impl Entries<'_> {
         Some(record)
     }
 
-    /// Applies the intent of an attempt as ordinary writes, and removes it. Returns its payload, or `None` if the slot has no such intent.
+    /// Applies the intent or the workspace of an attempt as ordinary writes, and removes it. Returns its payload, or `None` if there is neither.
     /// Waits for the disk if a [spilled value that it needs](Self::spilled_for_effects) is not pinned.
     ///
     /// An effect on a spilled value that cannot be read removes that key, because the transaction can no longer fail.
     pub fn apply_intent(&mut self, id: TransactionId, now: UnixMillis) -> Option<Vec<u8>> {
-        let intent = self.close_ledger_record(id)?;
+        let intent = self.close_ledger_record(id);
+        // The drafts are dropped first, because a value that they share would be copied.
+        let intent = intent.or_else(|| self.take_workspace(id).map(|it| it.record))?;
+        self.apply_effects(&intent.effects, now);
+        Some(intent.payload)
+    }
+
+    /// Applies the encoded effects of a trial as ordinary writes.
+    pub(super) fn apply_effects(&mut self, effects: &[u8], now: UnixMillis) {
         let mut unreadable = Vec::new();
-        for effect in Effect::decode(&intent.effects).flatten() {
+        for effect in Effect::decode(effects).flatten() {
             let identity = effect.identity();
             if identity.is_some_and(|it| unreadable.contains(&it)) {
                 continue;
@@ -155,7 +222,6 @@ impl Entries<'_> {
                 unreadable.push((db, key));
             }
         }
-        Some(intent.payload)
     }
 
     /// Appends the effects that create the slot's intents and decisions.
@@ -178,10 +244,12 @@ impl Entries<'_> {
         Some(record)
     }
 
-    /// Removes all records and the queue, and logs nothing.
+    /// Removes all records, all workspaces and the queue, and logs nothing.
     pub(super) fn clear_ledger(&mut self) {
         if let Some(ledger) = self.metadata.take_ledger() {
-            let bytes: usize = ledger.records.iter().map(LedgerRecord::memory_bytes).sum();
+            let records = ledger.records.iter().map(LedgerRecord::memory_bytes);
+            let bytes: usize =
+                records.chain(ledger.workspaces.iter().map(Workspace::memory_bytes)).sum();
             self.shared.used.add(-(bytes as i64));
             self.shared.ledgers.set(self.slot, false);
         }
@@ -201,11 +269,11 @@ impl Entries<'_> {
 
     /// Returns the arrivals of the requests in the queue that have neither a holder nor an older request in their way.
     pub fn next_in_queue(&self) -> impl Iterator<Item = u64> {
-        self.metadata.ledger().into_iter().flat_map(|Ledger { records, queue }| {
+        self.metadata.ledger().into_iter().flat_map(|ledger @ Ledger { queue, .. }| {
             let is_next = |(index, place): &(usize, &QueuePlace)| {
                 let older = queue[..*index].iter().map(|it| &it.locks);
-                !records
-                    .iter()
+                !ledger
+                    .holders()
                     .map(|it| &it.locks)
                     .chain(older)
                     .any(|it| conflict(&place.locks, it))
@@ -247,7 +315,11 @@ impl Entries<'_> {
     }
 
     fn drop_ledger_if_empty(&mut self) {
-        if self.metadata.ledger().is_some_and(|it| it.records.is_empty() && it.queue.is_empty()) {
+        if self
+            .metadata
+            .ledger()
+            .is_some_and(|it| it.holders().next().is_none() && it.queue.is_empty())
+        {
             self.clear_ledger();
         }
     }

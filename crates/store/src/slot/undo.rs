@@ -164,13 +164,18 @@ impl Entries<'_> {
         self.metadata.set_on_trial(true);
     }
 
+    /// Returns the encoded effects of the writes since [`begin_trial`](Self::begin_trial).
+    pub(super) fn trial_effects(&self) -> &[u8] {
+        let start = self.metadata.undo().map_or(0, |undo| undo.record_bytes);
+        self.output.record.as_ref().map_or(&[], |it| &it.effects[start..])
+    }
+
     /// Rolls back the writes since [`begin_trial`](Self::begin_trial), and returns their encoded effects.
     pub fn end_trial(&mut self, now: UnixMillis) -> Vec<u8> {
-        let start = self.metadata.undo().map_or(0, |undo| undo.record_bytes);
-        let effects = self.output.record.as_ref().map(|it| it.effects[start..].to_vec());
+        let effects = self.trial_effects().to_vec();
         self.metadata.set_on_trial(false);
         self.rollback(now);
-        effects.unwrap_or_default()
+        effects
     }
 
     /// Returns the memory in bytes that the undo log takes beyond [`used_bytes`](Self::used_bytes), including the removed values

@@ -44,27 +44,23 @@ pub struct WatchToken {
     pub node: u64,
     /// A number that is unique on that node.
     pub number: u64,
-    /// Whether the watcher checks that a copy of the key is up to date, as MOVE does. Such a watcher also notices changes that WATCH
-    /// ignores, such as those of consumer groups. It ignores the expiry of the key and of its fields, because the copy expires too.
-    pub is_strict: bool,
 }
 
 impl WatchToken {
-    /// Length of the encoded form in bytes.
+    /// Length of the encoded form in bytes. Its last byte is reserved.
     const BYTES: usize = 17;
 
     /// Returns the form in which nodes exchange the watcher.
     pub fn encode(self) -> Vec<u8> {
-        [&self.node.to_le_bytes()[..], &self.number.to_le_bytes(), &[self.is_strict.into()]]
-            .concat()
+        [&self.node.to_le_bytes()[..], &self.number.to_le_bytes(), &[0]].concat()
     }
 
     /// Reads the result of [`encode`](Self::encode); `None` for bytes of another length.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[node, number], &[is_strict]) = bytes.as_chunks() else { return None };
+        let (&[node, number], &[_]) = bytes.as_chunks() else { return None };
         let node = u64::from_le_bytes(node);
         let number = u64::from_le_bytes(number);
-        Some(Self { node, number, is_strict: is_strict != 0 })
+        Some(Self { node, number })
     }
 }
 
@@ -168,17 +164,10 @@ impl Entries<'_> {
         }
     }
 
-    /// Calls `record` to log a change of a key. Only the key's watchers for which `notices` is true notice that change.
-    pub(crate) fn record_for_watchers(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        notices: impl Fn(&WatchToken) -> bool,
-        record: impl FnOnce(&mut Self),
-    ) {
-        let mut watchers = self.take_watchers(db, key);
+    /// Calls `record` to log a change of a key that its watchers do not notice.
+    pub(crate) fn record_unnoticed(&mut self, db: Db, key: &[u8], record: impl FnOnce(&mut Self)) {
+        let watchers = self.take_watchers(db, key);
         record(self);
-        watchers.retain(|watcher| !notices(watcher));
         self.add_watchers(db, key, watchers);
     }
 
@@ -267,7 +256,7 @@ mod tests {
     const NOW: UnixMillis = UnixMillis(1_000);
 
     fn watcher(node: u64) -> WatchToken {
-        WatchToken { node, number: 1, is_strict: false }
+        WatchToken { node, number: 1 }
     }
 
     /// Does what EXEC does with a watched key; returns whether the transaction runs.

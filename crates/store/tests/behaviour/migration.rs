@@ -347,7 +347,7 @@ fn watched_keys_stay_watched_at_the_next_owner() {
     let mut watched = Vec::new();
     owner.export_watchers(&mut watched);
     assert!(watched.is_empty(), "nothing is watched");
-    let watcher = WatchToken { node: 1, number: 2, is_strict: false };
+    let watcher = WatchToken { node: 1, number: 2 };
     (0..20).for_each(|number| owner.watch(DAWN, db(0), &key(number), watcher));
     owner.append(DAWN, db(0), &key(1), b"before the move");
     owner.start_export();

@@ -108,7 +108,7 @@ impl Operation {
         let db = self.db();
         let name = &key(self.key);
         let bytes = vec![self.number as u8; self.size];
-        let token = WatchToken { node: 1, number: self.number as u64 % 2, is_strict: false };
+        let token = WatchToken { node: 1, number: self.number as u64 % 2 };
         let entry = entries.peek(now, db, name);
         let members = entry.and_then(|it| it.value().collection());
         let shared = entry.and_then(|it| it.shared_value().cloned());

@@ -2,11 +2,11 @@
 import random
 import time
 
-from . import acl, dump, functions, lua, memory, scripts, server, tracking, watch
+from . import acl, blocking, dump, functions, lua, memory, scripts, server, tracking, watch
 from .comparison import Comparison
 
 ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl, "functions": functions,
-       "server": server, "tracking": tracking}
+       "server": server, "tracking": tracking, "blocking": blocking}
 
 
 def run(servers, names, seed):

@@ -1,34 +1,12 @@
-//! The advice that tells users which mode a database needs (docs/decisions/0091).
+//! The advice that tells users which mode a database needs.
 
 use std::collections::BTreeSet;
-
-use annulet_ring::DATABASES;
 
 use crate::coordinator::api::DatabaseRow;
 use crate::coordinator::members::large_databases::LARGE_DATABASE_PERCENT;
 use crate::coordinator::state::Cluster;
-use crate::message::{MemberState, ShardingRefusal};
+use crate::message::MemberState;
 use crate::sharding::Sharding;
-
-/// Returns one warning for each sharded database that has refused a command recently.
-pub(super) fn sharding_warnings(cluster: &Cluster) -> Vec<String> {
-    // The last heartbeat of a failed member does not age.
-    let live =
-        cluster.members.values().filter(|it| it.link.is_some() && it.failure_checked_ms.is_none());
-    let refusals: Vec<_> = live.flat_map(|member| &member.load.sharding_refusals).collect();
-    let warning = |db: u8| {
-        let refusals = refusals.iter().filter(|it| it.db == db);
-        let count = refusals.clone().map(|it| it.count).fold(0, u64::saturating_add);
-        let latest @ ShardingRefusal { command, client, seconds_ago, .. } =
-            refusals.min_by_key(|it| it.seconds_ago)?;
-        Some(format!(
-            "{command} was refused {seconds_ago} s ago because database {db} is sharded (client {client}; refused requests: {count}); {}",
-            latest.remedy()
-        ))
-    };
-    let sharded = cluster.settings.sharded_databases();
-    (0..DATABASES).filter(|db| sharded.contains(*db)).filter_map(warning).collect()
-}
 
 /// Returns advice for the large ones among the unsharded `databases`.
 pub(super) fn sharding_notes(cluster: &Cluster, databases: &[DatabaseRow]) -> Vec<String> {

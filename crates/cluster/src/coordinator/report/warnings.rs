@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::NodeId;
 
-use super::sharding_advice::{hidden_key_warnings, sharding_warnings};
+use super::sharding_advice::hidden_key_warnings;
 use crate::coordinator::leading::demotion::demotion_obstacle;
 use crate::coordinator::members::clocks::clock_warnings;
 use crate::coordinator::members::large_databases::database_to_shard;
@@ -28,7 +28,6 @@ pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<Stri
     warnings.extend(refusals.warnings(cluster.last_tick_ms));
     warnings.extend(cluster.members.values().filter_map(in_doubt_warning));
     warnings.extend(hidden_key_warnings(cluster));
-    warnings.extend(sharding_warnings(cluster));
     let releases = cluster.members.values().map(|member| member.release.as_str());
     let releases: BTreeSet<&str> = releases.filter(|it| !it.is_empty()).collect();
     if releases.len() > 1 {

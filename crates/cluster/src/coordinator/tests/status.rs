@@ -1,7 +1,7 @@
 //! Tests of the status: when a cluster is settled, and the reasons when it is not.
 
 use super::*;
-use crate::message::{DatabaseLoad, ShardingRefusal};
+use crate::message::DatabaseLoad;
 
 #[test]
 fn a_cluster_at_rest_is_settled() {
@@ -235,23 +235,6 @@ fn a_lost_database_counts_in_full_whether_its_owner_or_its_replica_is_forgotten_
         assert_eq!(world.coordinator.loss_totals().lost_keys, 5000);
         assert_eq!(world.status().losses[0].databases, [1]);
     }
-}
-
-#[test]
-fn the_latest_refusal_of_all_nodes_is_a_warning_while_its_database_is_sharded() {
-    let mut world = TestCluster::of(&["a", "b"]);
-    for (name, db, command, seconds_ago) in
-        [("a", 0, "RENAME", 9), ("b", 0, "SCAN in EVAL", 4), ("b", 1, "LMOVE", 0)]
-    {
-        let command = command.to_owned();
-        let client = format!("{name}:1");
-        let refusal = ShardingRefusal { db, command, client, count: 3, seconds_ago };
-        world.process(name).load.sharding_refusals.push(refusal);
-    }
-    world.heartbeats();
-    let warnings = world.status().warnings;
-    let expected = "SCAN in EVAL was refused 4 s ago because database 0 is sharded (client b:1; refused requests: 6)";
-    assert!(matches!(&warnings[..], [only] if only.starts_with(expected)), "{warnings:?}");
 }
 
 #[test]

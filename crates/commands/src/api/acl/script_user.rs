@@ -31,9 +31,13 @@ pub fn command_name(args: Args<'_>) -> &[u8] {
     args.name().split(|&byte| byte == b'\t').next().unwrap_or_default()
 }
 
-/// Resolves a request that a node has checked, and that may carry permissions. Never for the request of a client.
+/// Resolves a request that a node has checked or made. It may carry permissions, or be internal. Never for the request of a client.
 #[inline]
 pub fn resolve_checked(table: &dyn Dispatcher, args: Args<'_>) -> Result<&'static Spec, Error> {
+    // Looking an internal command up among those of clients would format an error that nobody reads.
+    if let Some(spec) = table.find_internal(args) {
+        return Ok(spec);
+    }
     table.resolve(args).or_else(|error| {
         let spec = table.find(command_name(args));
         spec.filter(|it| it.is_script() && it.arity.accepts(args.len())).ok_or(error)

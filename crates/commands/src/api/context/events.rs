@@ -64,13 +64,6 @@ impl Context<'_> {
         }
     }
 
-    /// Says that the missing keys which the running command has looked for so far are no events.
-    pub(crate) fn discard_miss_events(&mut self) {
-        if let Some(events) = &mut *self.events {
-            events.discard_misses();
-        }
-    }
-
     /// Notes that the running command has flushed the database.
     pub(crate) fn report_flush(&mut self) {
         self.events.iter_mut().for_each(|events| events.has_flushed = true);

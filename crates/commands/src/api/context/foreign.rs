@@ -72,10 +72,4 @@ impl Context<'_> {
         let text = "ERR the result is too large to be copied to another slot, and the command did not run. Give the keys one {hash tag}, or give the node more memory for buffers";
         Err(Error::other(text))
     }
-
-    /// Says that the lookups of the running command so far are neither hits nor misses, and cause no events.
-    pub(crate) fn discard_lookups(&mut self) {
-        (self.hits, self.misses) = (0, 0);
-        self.discard_miss_events();
-    }
 }

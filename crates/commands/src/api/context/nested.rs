@@ -1,5 +1,6 @@
 //! Scripts and transactions: commands that run other commands, and commit or are rolled back as a whole.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use annulet_catalogue::Flags;
@@ -7,10 +8,9 @@ use annulet_resp::{Args, Error, Reply};
 use annulet_scripting::LogLevel;
 use annulet_store::{Db, Entries};
 
-use super::Context;
+use super::{Context, OwnerAnswer, OwnerRequest, Trial};
 use crate::api::acl::Denial;
 use crate::api::dispatcher::Dispatcher;
-use crate::api::events::KeyEvent;
 use crate::api::functions::FunctionLibraries;
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::{ChannelKind, Outcome, PubSub, Spec};
@@ -70,6 +70,19 @@ pub trait Supervisor {
     /// The reason for a rollback.
     fn publish(&self, _message: PubSubMessage) -> Result<u64, Error> {
         Ok(0)
+    }
+
+    /// Sends a request of an interactive transaction to the owners of its keys, and waits for the answer.
+    ///
+    /// # Errors
+    /// The reason for a rollback. That is [`Error::NeedsOtherSlots`] unless the node coordinates such a transaction.
+    fn call_owners(&self, _request: OwnerRequest) -> OwnerAnswer {
+        Err(Error::NeedsOtherSlots)
+    }
+
+    /// Returns how many bytes of values one command may copy between slots.
+    fn fetched_bytes_max(&self) -> usize {
+        usize::MAX
     }
 
     /// Answers a subcommand of PUBSUB.
@@ -154,15 +167,6 @@ pub struct PubSubMessage {
     pub text: Vec<u8>,
 }
 
-/// What commands have done [on trial](Context::on_trial), before they were rolled back.
-#[derive(Debug, Default)]
-pub struct Trial {
-    /// The encoded effects in each locked slot, in ascending order of the slots.
-    pub effects: Vec<Vec<u8>>,
-    /// The keyspace events, in order.
-    pub events: Vec<KeyEvent>,
-}
-
 /// The state of a running script or transaction.
 pub(crate) struct NestedState<'a> {
     pub(crate) dispatcher: &'a dyn Dispatcher,
@@ -171,11 +175,15 @@ pub(crate) struct NestedState<'a> {
     /// Why it will be rolled back. Kept here because a script can catch an error.
     abort: Option<Error>,
     /// The first [restriction](Error::is_restriction) that a command has met.
-    restriction: Option<Error>,
+    pub(super) restriction: Option<Error>,
     /// Whether a message has been published.
     pub(crate) has_published: bool,
     /// The error that each write command gets instead of running.
     pub(crate) write_refusal: Option<Error>,
+    /// Whether the running script may write to other slots on a full node. A full Redis would let it go on after its first write.
+    pub(crate) ignores_oom: bool,
+    /// The keys that an interactive transaction may have changed.
+    pub(crate) written_keys: BTreeSet<Vec<u8>>,
 }
 
 impl NestedState<'_> {
@@ -232,7 +240,7 @@ impl<'a> Context<'a> {
         self.nest(dispatcher, supervisor, None, run)
     }
 
-    /// Runs commands like [`atomically`](Self::atomically), but always rolls them back. Returns what they would have done.
+    /// Runs commands like [`atomically`](Self::atomically), but always rolls them back. `trial` gets what they would have done.
     ///
     /// # Errors
     /// The error of `run`.
@@ -240,17 +248,17 @@ impl<'a> Context<'a> {
         &mut self,
         dispatcher: &dyn Dispatcher,
         supervisor: &dyn Supervisor,
+        trial: &mut Trial,
         run: impl FnOnce(&mut Context<'_>) -> Outcome,
-    ) -> Result<Trial, Error> {
-        let mut trial = Trial::default();
-        self.nest(dispatcher, supervisor, Some(&mut trial), run).map(|()| trial)
+    ) -> Outcome {
+        self.nest(dispatcher, supervisor, Some(trial), run)
     }
 
     fn nest(
         &mut self,
         dispatcher: &dyn Dispatcher,
         supervisor: &dyn Supervisor,
-        trial: Option<&mut Trial>,
+        mut trial: Option<&mut Trial>,
         run: impl FnOnce(&mut Context<'_>) -> Outcome,
     ) -> Outcome {
         let state = NestedState {
@@ -261,6 +269,8 @@ impl<'a> Context<'a> {
             restriction: None,
             has_published: false,
             write_refusal: supervisor.write_refusal(&self.locked),
+            ignores_oom: false,
+            written_keys: BTreeSet::new(),
         };
         let earlier = self.events.as_ref().map(|events| (events.list.len(), events.changes.len()));
         let mut nested = Context {
@@ -275,7 +285,10 @@ impl<'a> Context<'a> {
         } else {
             Entries::begin_undo
         });
-        let outcome = run(&mut nested);
+        let outcome = match trial.as_deref_mut().filter(|it| !it.workspaces.is_empty()) {
+            Some(trial) => nested.in_workspaces(trial, run),
+            None => run(&mut nested),
+        };
         nested.retain_unwritten_loads();
         (self.events, self.load_state) = (nested.events, nested.load_state);
         if outcome.is_ok() {
@@ -295,8 +308,8 @@ impl<'a> Context<'a> {
         match trial {
             None => slots.for_each(|entries| entries.rollback(self.now)),
             Some(trial) => {
-                let effects = slots.map(|entries| entries.end_trial(self.now)).collect();
-                *trial = Trial { effects, events: undone };
+                trial.effects = slots.map(|entries| entries.end_trial(self.now)).collect();
+                trial.events = undone;
                 // The rollback has restored the stubs.
                 self.load_state.iter_mut().for_each(|it| it.forget_loaded());
             }

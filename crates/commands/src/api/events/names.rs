@@ -19,18 +19,16 @@ pub(super) fn add(
 ) {
     match (spec.extras.events, changed) {
         (EventRule::Silent, _) => {}
-        (EventRule::Rename, [first, second]) => {
-            let (from, to) = if first.is_removed { (first, second) } else { (second, first) };
-            events.add(EventClass::New, to.db, "new", to.key);
-            events.add(EventClass::Generic, from.db, "rename_from", from.key);
-            events.add(EventClass::Generic, to.db, "rename_to", to.key);
-        }
-        // Each database may be in a slot of its own, or on another node.
-        (EventRule::Move, _) => {
+        // Each key may be in a slot of its own, or on another node.
+        (rule @ (EventRule::Rename | EventRule::Move), _) => {
+            let [from_name, to_name] = match rule {
+                EventRule::Rename => ["rename_from", "rename_to"],
+                _ => ["move_from", "move_to"],
+            };
             let (from, to): (Vec<_>, Vec<_>) = changed.iter().partition(|it| it.is_removed);
             to.iter().for_each(|it| events.add(EventClass::New, it.db, "new", it.key));
-            from.iter().for_each(|it| events.add(EventClass::Generic, it.db, "move_from", it.key));
-            to.iter().for_each(|it| events.add(EventClass::Generic, it.db, "move_to", it.key));
+            from.iter().for_each(|it| events.add(EventClass::Generic, it.db, from_name, it.key));
+            to.iter().for_each(|it| events.add(EventClass::Generic, it.db, to_name, it.key));
         }
         (EventRule::Copy, [to]) => {
             events.add(EventClass::New, to.db, "new", to.key);

@@ -28,11 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Bitmap,
     arity: Arity::AtLeast(4),
     keys: Keys::Into(2),
-    flags: Flags::WRITE
-        .and(Flags::DENY_OOM)
-        .and(Flags::OVERWRITE)
-        .and(Flags::UPDATE)
-        .and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(run),
     extras: &Extras { events: EventRule::Named("set"), misses: MissRule::Always, ..Extras::NONE },
 };

@@ -40,7 +40,7 @@ pub(crate) const GEOSEARCHSTORE: Spec = Spec {
     summary: "Stores the locations in a circle or in a rectangle.",
     arity: Arity::AtLeast(8),
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM),
     run: Run::Keys(|cx, args, reply| run(cx, args, Some(args.at(1)), reply)),
     extras: &Extras { misses: MissRule::Always, sources: SourceRule::Selection, ..Extras::NONE },
     ..GEOSEARCH

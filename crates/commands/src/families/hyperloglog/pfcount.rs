@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::HyperLogLog,
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
-    flags: Flags::READ.and(Flags::ACCESS).and(Flags::MAY_REPLICATE).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::READ.and(Flags::ACCESS).and(Flags::MAY_REPLICATE),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -21,11 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::HyperLogLog,
     arity: Arity::AtLeast(2),
     keys: Keys::Into(1),
-    flags: Flags::WRITE
-        .and(Flags::DENY_OOM)
-        .and(Flags::ACCESS)
-        .and(Flags::INSERT)
-        .and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::ACCESS).and(Flags::INSERT),
     run: Run::Keys(run),
     extras: &Extras { events: EventRule::Named("pfadd"), misses: MissRule::Always, ..Extras::NONE },
 };

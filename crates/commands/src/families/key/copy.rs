@@ -16,9 +16,9 @@
 //! > COPY {t}one {t}one
 //! (error) ERR source and destination objects are the same
 
-use annulet_ring::ShardedDatabases;
 use annulet_store::Db;
 
+use super::transfer::Transfer;
 use crate::api::database;
 use crate::api::prelude::*;
 
@@ -29,26 +29,20 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::AtLeast(3),
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::OVERWRITE.and(Flags::UPDATE)),
-    flags: Flags::WRITE
-        .and(Flags::DENY_OOM)
-        .and(Flags::KEYSPACE)
-        .and(Flags::COPIES_TO_DATABASE)
-        .and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE).and(Flags::COPIES_TO_DATABASE),
     run: Run::Keys(run),
     extras: &Extras {
         events: EventRule::Copy,
         misses: MissRule::If(|args, key| args.get(1) == Some(key)),
+        plan: Some(plan),
         ..Extras::NONE
     },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let CopyOptions { db, replace } = CopyOptions::parse(args, cx.databases().sharded())?;
+    let CopyOptions { db, replace } = CopyOptions::parse(cx, args)?;
     let source = args.at(1);
     let destination = args.at(2);
-    if source == destination && db.is_none_or(|db| db == cx.db()) {
-        return Err(Error::SameObject);
-    }
     if let Some(other) = db {
         database::check_locked(cx, other, destination)?;
     }
@@ -67,14 +61,23 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     Ok(())
 }
 
+fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let CopyOptions { db, replace: replaces } = CopyOptions::parse(cx, args)?;
+    let target = (db.unwrap_or(cx.db()), args.at(2));
+    let transfer = Transfer { key: args.at(1), target, replaces, put: "*copy-to", remove: None };
+    reply.integer(transfer.run(cx)?.unwrap_or(false).into());
+    Ok(())
+}
+
 /// The options after the keys.
-pub(super) struct CopyOptions {
-    pub(super) db: Option<Db>,
-    pub(super) replace: bool,
+struct CopyOptions {
+    db: Option<Db>,
+    replace: bool,
 }
 
 impl CopyOptions {
-    pub(super) fn parse(args: Args<'_>, sharded: ShardedDatabases) -> Result<Self, Error> {
+    fn parse(cx: &Context<'_>, args: Args<'_>) -> Result<Self, Error> {
+        let sharded = cx.databases().sharded();
         let mut copy = Self { db: None, replace: false };
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
@@ -85,6 +88,9 @@ impl CopyOptions {
             } else {
                 return Err(Error::Syntax);
             }
+        }
+        if args.at(1) == args.at(2) && copy.db.is_none_or(|db| db == cx.db()) {
+            return Err(Error::SameObject);
         }
         Ok(copy)
     }

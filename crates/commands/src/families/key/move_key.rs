@@ -16,6 +16,9 @@
 //! > MOVE one 1
 //! (error) ERR source and destination objects are the same
 
+use annulet_store::Db;
+
+use super::transfer::Transfer;
 use crate::api::database;
 use crate::api::prelude::*;
 
@@ -34,15 +37,12 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::MOVES_TO_DATABASE),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::Move, ..Extras::NONE },
+    extras: &Extras { events: EventRule::Move, plan: Some(plan), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
-    let target = database::parse(args.at(2), cx.databases().sharded())?;
-    if target == cx.db() {
-        return Err(Error::SameObject);
-    }
+    let target = target(cx, args)?;
     database::check_locked(cx, target, key)?;
     let Some((value, expiry)) = cx.cloned(key) else {
         reply.integer(0);
@@ -59,4 +59,18 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let moved = is_free && cx.remove(key);
     reply.integer(i64::from(moved));
     Ok(())
+}
+
+fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = args.at(1);
+    let target = (target(cx, args)?, key);
+    let transfer =
+        Transfer { key, target, replaces: false, put: "*move-to", remove: Some("*move-from") };
+    reply.integer(transfer.run(cx)?.unwrap_or(false).into());
+    Ok(())
+}
+
+fn target(cx: &Context<'_>, args: Args<'_>) -> Result<Db, Error> {
+    let target = database::parse(args.at(2), cx.databases().sharded())?;
+    if target == cx.db() { Err(Error::SameObject) } else { Ok(target) }
 }

@@ -11,6 +11,7 @@
 //! > RENAME {t}draft {t}final
 //! (error) ERR no such key
 
+use super::transfer::Transfer;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -22,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(SOURCE, Flags::OVERWRITE.and(Flags::UPDATE)),
     flags: Flags::WRITE.and(Flags::MAY_DECOMPRESS).and(Flags::KEYSPACE),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::Rename, ..Extras::NONE },
+    extras: &Extras { events: EventRule::Rename, plan: Some(plan), ..Extras::NONE },
 };
 
 /// The flags of the key that loses its name.
@@ -36,6 +37,12 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         cx.put_copy((cx.db(), key), new, value, expiry);
         cx.remove(key);
     }
+    reply.ok();
+    Ok(())
+}
+
+fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    Transfer::rename(cx, args, true).run(cx)?.ok_or(Error::NoSuchKey)?;
     reply.ok();
     Ok(())
 }

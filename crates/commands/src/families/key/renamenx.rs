@@ -12,6 +12,7 @@
 //! (error) ERR no such key
 
 use super::rename::SOURCE;
+use super::transfer::Transfer;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -23,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(SOURCE, Flags::OVERWRITE.and(Flags::INSERT)),
     flags: Flags::WRITE.and(Flags::MAY_DECOMPRESS).and(Flags::FAST).and(Flags::KEYSPACE),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::Rename, ..Extras::NONE },
+    extras: &Extras { events: EventRule::Rename, plan: Some(plan), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -36,5 +37,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         cx.remove(key);
     }
     reply.integer(i64::from(free));
+    Ok(())
+}
+
+fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let is_renamed = Transfer::rename(cx, args, false).run(cx)?.ok_or(Error::NoSuchKey)?;
+    reply.integer(is_renamed.into());
     Ok(())
 }

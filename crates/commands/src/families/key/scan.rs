@@ -54,10 +54,10 @@ pub struct ScanArgs<'a> {
     /// Where to begin; `None` for a number that is no cursor, with which the scan ends at once.
     pub cursor: Option<ScanCursor>,
     /// How many entries to look at, at least 1; a limit for the work, not for the reply.
-    count: usize,
-    pattern: Option<Glob<'a>>,
+    pub(crate) count: usize,
+    pub(crate) pattern: Option<Glob<'a>>,
     prefix: LiteralPrefix<'a>,
-    type_name: Option<&'a [u8]>,
+    pub(crate) type_name: Option<&'a [u8]>,
 }
 
 impl<'a> ScanArgs<'a> {

@@ -25,17 +25,20 @@
 //! 3) "1"
 
 mod options;
-pub(crate) mod pattern;
+mod pattern;
 
 use std::cmp::Ordering;
 use std::collections::hash_map::{Entry, HashMap};
 
+use annulet_resp::encoded::{elements, string_of};
 use annulet_store::value::{
     AnyCollection, ByteStrings, Collection, List, ListEdit, Set, SortedSet,
 };
 
 use self::options::SortOptions;
 use self::pattern::PatternReader;
+use super::transfer::encode;
+use crate::api::context::OwnedValue;
 use crate::api::prelude::*;
 use crate::util::double;
 
@@ -53,7 +56,12 @@ pub(crate) const SORT: Spec = Spec {
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, true)),
-    extras: &Extras { events: EventRule::SortStore, misses: MissRule::Always, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::SortStore,
+        misses: MissRule::Always,
+        plan: Some(plan),
+        ..Extras::NONE
+    },
 };
 
 pub(crate) const SORT_RO: Spec = Spec {
@@ -63,7 +71,7 @@ pub(crate) const SORT_RO: Spec = Spec {
     keys: Keys::Sort { stores: false },
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::SORTS).and(Flags::DANGEROUS),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, false)),
-    extras: &Extras::NONE,
+    extras: &Extras { plan: Some(plan), ..Extras::NONE },
     ..SORT
 };
 
@@ -81,17 +89,46 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, may_store: b
     cx.budget(Cost::Bytes(bytes))?;
     // Each member is listed, and then listed again with its weight.
     cx.check_result((len * size_of::<(&[u8], f64, &[u8])>()) as u64)?;
-    let mut members = source.as_ref().map_or(Ok(Vec::new()), |source| members(source, &options))?;
+    let members = source.as_ref().map_or(Ok(Vec::new()), |source| members(source, &options))?;
+    finish(cx, &options, members, reply)
+}
+
+/// Fetches the members, and sorts them on the node of the client.
+fn plan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let options = SortOptions::parse(cx, args, spec.is_write())?;
+    let calls =
+        OwnerCalls::new(cx, CallMode::Read).with(&[b"SORT_RO", args.at(1), b"BY", b"nosort"]);
+    let [listed] = cx.call_each(calls)?;
+    let members: Vec<_> = elements(successful(&listed)?).filter_map(string_of).collect();
+    cx.budget(Cost::Lookups(members.len().saturating_mul(options.gets.len())))?;
+    finish(cx, &options, members, reply)
+}
+
+/// Sorts the members, and returns or stores the result.
+fn finish(
+    cx: &mut Context<'_>,
+    options: &SortOptions<'_>,
+    mut members: Vec<&[u8]>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
     if options.is_sorted {
-        sort(cx, &options, &mut members)?;
+        sort(cx, options, &mut members)?;
     } else if options.is_descending {
         members.reverse();
     }
     let members = &members[options.range(members.len())];
     if let Some(destination) = options.destination {
-        let list = to_list(cx, &options, members)?;
+        let list = to_list(cx, options, members)?;
         reply.integer(list.view().len() as i64);
-        if members.is_empty() {
+        if !cx.holds(destination) {
+            let value = encode(&OwnedValue::Collection(list.into()), Expiry::Never, 0);
+            cx.budget_fetch(value.len())?;
+            let call: &[&[u8]] = match members.is_empty() {
+                true => &[b"DEL", destination],
+                false => &[b"*sort-to", destination, b"1", &value],
+            };
+            cx.write_all(OwnerCalls::new(cx, OwnerCalls::WRITE).with(call))?;
+        } else if members.is_empty() {
             cx.remove(destination);
         } else {
             cx.put_collection(destination, list, Expiry::Never);
@@ -99,7 +136,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, may_store: b
         return Ok(());
     }
     reply.array(members.len() * options.gets.len());
-    for_each_value(cx, &options, members, |value| {
+    for_each_value(cx, options, members, |value| {
         reply.bulk_or_null(value);
         reply.check_room(0)
     })
@@ -130,7 +167,7 @@ fn view<T: Collection>(source: &AnyCollection) -> Option<T::View<'_>> {
 
 fn sort(cx: &mut Context<'_>, options: &SortOptions<'_>, members: &mut Vec<&[u8]>) -> Outcome {
     let directed = |order: Ordering| if options.is_descending { order.reverse() } else { order };
-    let mut reader = PatternReader::default();
+    let mut reader = PatternReader::new(cx, options.by.as_slice(), members)?;
     if !options.is_alphabetic {
         let mut weighted = Vec::with_capacity(members.len());
         for member in members.drain(..) {
@@ -173,7 +210,7 @@ fn for_each_value(
     members: &[&[u8]],
     mut emit: impl FnMut(Option<&[u8]>) -> Outcome,
 ) -> Outcome {
-    let mut reader = PatternReader::default();
+    let mut reader = PatternReader::new(cx, &options.gets, members)?;
     for member in members {
         for pattern in &options.gets {
             emit(reader.value(cx, pattern, member)?.as_deref())?;

@@ -1,27 +1,22 @@
-//! MOVE and COPY from or to an unsharded database.
-//!
-//! The source and the target are in different slots, and usually on different nodes. The node of the client then asks them in steps, by
-//! names that clients cannot call:
+//! Takes a whole value from one slot to another within an interactive transaction, by commands that clients cannot call:
 //!
 //! ```text
-//! *value (key bytes)...         each encoded value and deadline; its size if that is above `bytes`; null if there is no such key
-//! *copy-to key replace value    stores the value unless the key exists and `replace` is empty. Returns 1, or null if not stored
-//! *move-to key watcher value    stores the value unless the key exists, and watches the key. Returns 1, or null if not stored
-//! *move-from key watcher        removes the key unless it has changed since it was watched. Returns 1 if it was removed, null if it
-//!                               has expired, and 0 if it has changed
+//! *type key                      the key's type. It counts as a write, so it locks the key for one
+//! *value key bytes               the encoded value and deadline; their size if that is above `bytes`; null if there is no such key
+//! *copy-to key replace value     stores the value unless the key exists and `replace` is empty, and returns 1 or 0
+//! *move-from key                 removes the key
 //! ```
+//!
+//! The other commands that store or remove a key differ only in their keyspace events.
 
 use std::sync::Arc;
 
-use annulet_ring::ShardedDatabases;
+use annulet_resp::encoded::{integer_of, string_of};
 use annulet_store::Db;
 use annulet_store::value::AnyCollection;
 
-use super::copy::CopyOptions;
 use crate::api::context::OwnedValue;
-use crate::api::database;
 use crate::api::prelude::*;
-use crate::families::transactions::parse_watcher;
 
 /// Encoding or decoding a string takes as long as reading it this many times.
 const STRING_PASSES: usize = 4;
@@ -30,146 +25,133 @@ const COLLECTION_PASSES: usize = 200;
 /// The length of the two numbers that begin an encoded value.
 const HEADER_BYTES: usize = 16;
 
-/// A key that MOVE or COPY takes from one database to another, of which at least one is unsharded.
-#[derive(Clone, Copy, Debug)]
-pub struct CrossDbTransfer<'a> {
-    /// The key.
-    pub key: &'a [u8],
-    /// The key's name in the other database.
-    pub new: &'a [u8],
-    /// The other database.
-    pub target: Db,
-    /// Whether the key is removed where it was.
-    pub moves: bool,
-    /// Whether an existing key is replaced.
-    pub replaces: bool,
-}
+/// A value of up to this many bytes is fetched without asking for its size first.
+const SMALL_BYTES_MAX: &[u8] = b"262144";
 
-impl<'a> CrossDbTransfer<'a> {
-    /// Returns what a request of a client in the database `db` transfers; `None` for any other command, and if the arguments are
-    /// wrong.
-    pub fn parse(spec: &Spec, args: Args<'a>, db: Db, sharded: ShardedDatabases) -> Option<Self> {
-        let transfer = if spec.flags.contains(Flags::MOVES_TO_DATABASE) {
-            let key = args.at(1);
-            let target = database::parse(args.at(2), sharded).ok()?;
-            Self { key, new: key, target, moves: true, replaces: false }
-        } else if spec.flags.contains(Flags::COPIES_TO_DATABASE) {
-            let CopyOptions { db: target, replace } = CopyOptions::parse(args, sharded).ok()?;
-            let key = args.at(1);
-            let new = args.at(2);
-            Self { key, new, target: target?, moves: false, replaces: replace }
-        } else {
-            return None;
-        };
-        let has_unsharded = db.is_unsharded() || transfer.target.is_unsharded();
-        (has_unsharded && transfer.target.number() != db.number()).then_some(transfer)
-    }
-}
+/// The argument `bytes` that asks for a value of any size.
+pub(crate) const ANY_BYTES: &[u8] = b"9223372036854775807";
 
-const READ: Spec = Spec {
+pub(crate) const VALUE: Spec = Spec {
     name: "*value",
-    summary: "Takes a key to a database on another node.",
+    summary: "Takes a value to another slot.",
     since: "7.2.0",
     group: Group::Generic,
-    arity: Arity::Pairs(3),
-    keys: Keys::Every { first: 1, step: 2 },
+    arity: Arity::Exactly(3),
+    keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
-    run: Run::Split { run: read, merge: MergePolicy::Values },
+    run: Run::Keys(read),
     extras: &Extras::NONE,
 };
 
-const STORE: Spec = Spec {
-    arity: Arity::Exactly(4),
-    keys: Keys::Every { first: 1, step: 3 },
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::IGNORES_VALUES),
-    run: Run::Split {
-        run: |cx, args, reply| store(cx, args, reply, false),
-        merge: MergePolicy::Values,
-    },
-    ..READ
-};
-
-/// Reads values for another slot.
-pub static VALUE: Spec = READ;
-
-/// Stores the value of a key that is copied.
-pub static COPY_TO: Spec = Spec { name: "*copy-to", ..STORE };
-
-/// Stores the value of a key that is moved.
-pub static MOVE_TO: Spec = Spec {
-    name: "*move-to",
-    run: Run::Split {
-        run: |cx, args, reply| store(cx, args, reply, true),
-        merge: MergePolicy::Values,
-    },
-    ..STORE
-};
-
-/// Removes a key that was moved.
-pub static MOVE_FROM: Spec = Spec {
-    name: "*move-from",
-    arity: Arity::Exactly(3),
-    keys: Keys::Every { first: 1, step: 2 },
+const TYPE: Spec = Spec {
+    name: "*type",
+    arity: Arity::Exactly(2),
     flags: Flags::WRITE.and(Flags::IGNORES_VALUES),
-    run: Run::Split { run: remove, merge: MergePolicy::Values },
-    ..READ
+    run: super::type_name::SPEC.run,
+    ..VALUE
 };
+
+const PUT: Spec = Spec {
+    arity: Arity::Exactly(4),
+    flags: TYPE.flags.and(Flags::DENY_OOM),
+    run: Run::Keys(store),
+    ..VALUE
+};
+const REMOVE: Spec = Spec { run: super::unlink::SPEC.run, ..TYPE };
+
+const RENAMED: &Extras = &Extras { events: EventRule::Rename, ..Extras::NONE };
+const MOVED: &Extras = &Extras { events: EventRule::Move, ..Extras::NONE };
+
+/// The rows of the internal commands.
+pub(crate) static INTERNAL: [Spec; 9] = [
+    TYPE,
+    VALUE,
+    Spec { name: "*rename-to", extras: RENAMED, ..PUT },
+    Spec { name: "*rename-from", extras: RENAMED, ..REMOVE },
+    Spec { name: "*move-to", extras: MOVED, ..PUT },
+    Spec { name: "*move-from", extras: MOVED, ..REMOVE },
+    Spec { name: "*copy-to", extras: &Extras { events: EventRule::Copy, ..Extras::NONE }, ..PUT },
+    Spec {
+        name: "*sort-to",
+        extras: &Extras { events: EventRule::SortStore, ..Extras::NONE },
+        ..PUT
+    },
+    Spec {
+        name: "*flush",
+        extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
+        ..REMOVE
+    },
+];
+
+/// A value that RENAME, MOVE or COPY takes to another slot.
+pub(super) struct Transfer<'a> {
+    pub(super) key: &'a [u8],
+    /// The database and the name of the new key.
+    pub(super) target: (Db, &'a [u8]),
+    /// Whether an existing key is replaced.
+    pub(super) replaces: bool,
+    /// The internal command that stores the value.
+    pub(super) put: &'static str,
+    /// The internal command that removes the original, if there is to be none.
+    pub(super) remove: Option<&'static str>,
+}
+
+impl<'a> Transfer<'a> {
+    pub(super) fn rename(cx: &Context<'_>, args: Args<'a>, replaces: bool) -> Self {
+        let target = (cx.db(), args.at(2));
+        Self { key: args.at(1), target, replaces, put: "*rename-to", remove: Some("*rename-from") }
+    }
+
+    /// Returns whether the new key was written, or `None` if the original does not exist.
+    pub(super) fn run(self, cx: &mut Context<'_>) -> Result<Option<bool>, Error> {
+        let Self { key, target: (db, new), replaces, put, remove } = self;
+        let mut calls =
+            OwnerCalls::new(cx, CallMode::Probe).with(&[b"*value", key, SMALL_BYTES_MAX]);
+        if remove.is_some() {
+            calls = calls.with(&[b"*type", key]);
+        }
+        let mut value = cx.call_owners(calls)?.swap_remove(0);
+        if let Some(bytes) = integer_of(&value) {
+            cx.budget_fetch(bytes as usize)?;
+            let calls = OwnerCalls::new(cx, CallMode::Probe);
+            [value] = cx.call_each(calls.with(&[b"*value", key, ANY_BYTES]))?;
+        }
+        let Some(value) = string_of(successful(&value)?) else { return Ok(None) };
+        let mut calls = OwnerCalls::new(cx, OwnerCalls::WRITE);
+        calls.db = db;
+        let replace: &[u8] = if replaces { b"1" } else { b"" };
+        let is_stored =
+            cx.write_all(calls.with(&[put.as_bytes(), new, replace, value]))?[0] == b":1\r\n";
+        if let Some(remove) = remove.filter(|_| is_stored) {
+            cx.write_all(OwnerCalls::new(cx, OwnerCalls::WRITE).with(&[remove.as_bytes(), key]))?;
+        }
+        Ok(Some(is_stored))
+    }
+}
 
 fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut total_bytes = 0;
-    let mut total_members = 0;
-    reply.array(args.len() / 2);
-    for at in (1..args.len()).step_by(2) {
-        let key = args.at(at);
-        let bytes = cx.value_bytes(key);
-        if bytes as i64 > parse_integer(args.at(at + 1)).ok_or_else(damaged)? {
-            reply.integer(bytes as i64);
-            continue;
-        }
-        total_bytes += bytes;
-        total_members += cx.value_len(key) - cx.string_len(key);
-        cx.budget(Cost::Bytes(total_bytes * STRING_PASSES))?;
-        cx.budget(Cost::Members(total_members))?;
-        reply.bulk_or_null(cx.cloned(key).map(|(value, expiry)| encode(&value, expiry, 0)));
-        // The command that uses the value counts its own hits and misses.
-        cx.discard_lookups();
+    let key = args.at(1);
+    let bytes = cx.value_bytes(key);
+    if bytes as i64 > parse_integer(args.at(2)).ok_or_else(damaged)? {
+        reply.integer(bytes as i64);
+        return Ok(());
     }
+    let members = cx.value_len(key) - cx.string_len(key);
+    cx.budget(Cost::Bytes(bytes * STRING_PASSES))?;
+    cx.budget(Cost::Members(members))?;
+    reply.bulk_or_null(cx.cloned(key).map(|(value, expiry)| encode(&value, expiry, 0)));
     Ok(())
 }
 
-fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, moves: bool) -> Outcome {
-    let watcher = moves.then(|| parse_watcher(args.at(2))).transpose()?;
+fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
-    let replaces = !moves && !args.at(2).is_empty();
     cx.budget(decoding_cost(args.iter().skip(3)))?;
-    let is_free = replaces || !cx.exists(key);
-    // The key is the destination, so its absence is no miss.
-    cx.discard_miss_events();
-    let value = is_free.then(|| decode(args.at(3), cx.now()).ok_or_else(damaged)).transpose()?;
-    reply.array(1);
-    match value {
-        Some((value, expiry)) => {
-            cx.put_cloned(key, value, expiry);
-            if let Some(watcher) = watcher {
-                cx.watch(key, watcher);
-            }
-            reply.bulk(b"1");
-        }
-        None => reply.null(),
+    let is_free = !args.at(2).is_empty() || !cx.exists(key);
+    if is_free {
+        let (value, expiry) = decode(args.at(3), cx.now()).ok_or_else(damaged)?;
+        cx.put_cloned(key, value, expiry);
     }
-    Ok(())
-}
-
-fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let key = args.at(1);
-    let is_unchanged = cx.is_unchanged(key, parse_watcher(args.at(2))?);
-    let is_removed = is_unchanged && cx.remove(key);
-    reply.array(1);
-    match (is_unchanged, is_removed) {
-        (true, true) => reply.bulk(b"1"),
-        (true, false) => reply.null(),
-        (false, _) => reply.bulk(b"0"),
-    }
+    reply.integer(is_free.into());
     Ok(())
 }
 
@@ -206,7 +188,7 @@ pub(crate) fn decoding_cost<'a>(values: impl Iterator<Item = &'a [u8]>) -> Cost 
     Cost::Bytes(values.map(cost).sum())
 }
 
-/// Decodes a reply to [`VALUE`]. Deadlines stay as they are (I11). A key whose deadline has passed on the way lives for another
+/// Decodes a reply to `*value`. Deadlines stay as they are (I11). A key whose deadline has passed on the way lives for another
 /// millisecond, so that the command sees what the sender has read.
 pub(crate) fn decode(bytes: &[u8], now: UnixMillis) -> Option<(OwnedValue, Expiry)> {
     let value = bytes.get(HEADER_BYTES..)?;

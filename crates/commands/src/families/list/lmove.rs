@@ -17,6 +17,8 @@
 
 use annulet_store::value::{ByteStrings, List, ListEdit, Type};
 
+use annulet_resp::encoded::string_of;
+
 use super::ends::{ListEnd, pop};
 use crate::api::pop_args::timeout;
 use crate::api::prelude::*;
@@ -30,7 +32,7 @@ pub(crate) const LMOVE: Spec = Spec {
     keys: Keys::Two(Flags::ACCESS.and(Flags::DELETE), Flags::INSERT),
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     run: Run::Keys(move_named),
-    extras: &Extras { events: EventRule::ListMove, ..Extras::NONE },
+    extras: &Extras { events: EventRule::ListMove, plan: Some(plan), ..Extras::NONE },
 };
 
 pub(crate) const RPOPLPUSH: Spec = Spec {
@@ -114,6 +116,24 @@ fn move_one(
     })?;
     cx.edit::<List>(destination)?.apply(push(to, &[&moved[..]]));
     reply.bulk(&moved);
+    Ok(())
+}
+
+fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    // RPOPLPUSH and BRPOPLPUSH have no words for the ends.
+    let (from, to) = if args.len() > 4 { ends(args)? } else { (ListEnd::Right, ListEnd::Left) };
+    let source = args.at(1);
+    let (pop, index): (&[u8], &[u8]) =
+        if from == ListEnd::Left { (b"LPOP", b"0") } else { (b"RPOP", b"-1") };
+    let push = if to == ListEnd::Left { b"LPUSH" } else { b"RPUSH" };
+    let found = plans::probe_move(cx, args, &[b"LINDEX", source, index], "list")?;
+    let moved = found.as_deref().and_then(string_of);
+    if let Some(moved) = moved {
+        reply.check_room(Reply::bulk_bytes(moved))?;
+        let calls = OwnerCalls::new(cx, OwnerCalls::WRITE).with(&[push, args.at(2), moved]);
+        cx.write_all(calls.with(&[pop, source]))?;
+    }
+    reply.bulk_or_null(moved);
     Ok(())
 }
 

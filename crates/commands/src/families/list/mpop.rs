@@ -30,7 +30,7 @@ pub(crate) const LMPOP: Spec = Spec {
     keys: Keys::Counted(1),
     flags: Flags::WRITE.and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| pop_many(cx, args, 1, reply)),
-    extras: &Extras { events: EventRule::ListPop, ..Extras::NONE },
+    extras: &Extras { events: EventRule::ListPop, plan: Some(plans::first_pop), ..Extras::NONE },
 };
 
 pub(crate) const BLMPOP: Spec = Spec {
@@ -65,7 +65,11 @@ pub(crate) const BLPOP: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::List),
     }),
-    extras: &Extras { events: EventRule::Named("lpop"), ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::Named("lpop"),
+        plan: Some(plans::first_pop),
+        ..Extras::NONE
+    },
     ..LMPOP
 };
 
@@ -78,7 +82,11 @@ pub(crate) const BRPOP: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::List),
     }),
-    extras: &Extras { events: EventRule::Named("rpop"), ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::Named("rpop"),
+        plan: Some(plans::first_pop),
+        ..Extras::NONE
+    },
     ..BLPOP
 };
 

@@ -16,7 +16,7 @@
 //! > EVALSHA 0000000000000000000000000000000000000000 0
 //! (error) NOSCRIPT No matching script. Please use EVAL.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -81,21 +81,27 @@ const COMMAND_ERRORS_MAX: usize = 10_000;
 /// CPU time up to which a worker goes on loading a library, in microseconds.
 const LOAD_MICROS_MAX: u64 = 100_000;
 
-/// A thread reports the memory of its engine again when it has changed by this many bytes.
+/// An engine reports its memory again when that has changed by this many bytes.
 const REPORTED_BYTES_STEP: usize = 64 * 1024;
 
+/// A thread keeps further idle engines only while they all take at most this many bytes.
+const IDLE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 thread_local! {
-    static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
-    /// The memory of this thread's engine in bytes, as it was last added to [`ENGINES_BYTES`].
-    static REPORTED_BYTES: EngineMemoryGauge = const { EngineMemoryGauge(Cell::new(0)) };
+    /// The engines that run no script. A thread needs several while scripts wait for the owners of their keys.
+    #[expect(clippy::vec_box, reason = "an engine is moved for each script")]
+    static IDLE_ENGINES: RefCell<Vec<Box<CountedEngine>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A thread's share of [`ENGINES_BYTES`], which ends with the thread.
-struct EngineMemoryGauge(Cell<usize>);
+/// An engine whose memory counts in [`ENGINES_BYTES`].
+struct CountedEngine {
+    engine: Engine,
+    reported_bytes: usize,
+}
 
-impl Drop for EngineMemoryGauge {
+impl Drop for CountedEngine {
     fn drop(&mut self) {
-        ENGINES_BYTES.fetch_sub(self.0.get(), Ordering::Relaxed);
+        ENGINES_BYTES.fetch_sub(self.reported_bytes, Ordering::Relaxed);
     }
 }
 
@@ -175,25 +181,32 @@ impl<F: Fn() -> Option<&'static str>> Host for CompilerHost<F> {
     }
 }
 
-/// Calls `act` with the engine of this thread.
+/// Calls `act` with an engine of this thread.
 pub(super) fn with_engine<T>(
     act: impl FnOnce(&mut Engine) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    ENGINE.with_borrow_mut(|engine| {
-        let engine = match engine {
-            Some(engine) => engine,
-            None => engine.insert(Engine::new(EngineOptions::default())?),
-        };
-        let outcome = act(engine);
-        let before = REPORTED_BYTES.with(|it| it.0.get());
-        let now = engine.used_bytes();
-        if now.abs_diff(before) >= REPORTED_BYTES_STEP {
-            REPORTED_BYTES.with(|it| it.0.set(now));
-            // Wraps around when the memory has shrunk, as the sum then does.
-            ENGINES_BYTES.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+    let mut counted = match IDLE_ENGINES.with_borrow_mut(Vec::pop) {
+        Some(counted) => counted,
+        None => Box::new(CountedEngine {
+            engine: Engine::new(EngineOptions::default())?,
+            reported_bytes: 0,
+        }),
+    };
+    let outcome = act(&mut counted.engine);
+    let bytes = counted.engine.used_bytes();
+    if bytes.abs_diff(counted.reported_bytes) >= REPORTED_BYTES_STEP {
+        let before = std::mem::replace(&mut counted.reported_bytes, bytes);
+        // Wraps around when the memory has shrunk, as the sum then does.
+        ENGINES_BYTES.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+    }
+    IDLE_ENGINES.with_borrow_mut(|idle| {
+        if idle.is_empty()
+            || bytes + idle.iter().map(|it| it.reported_bytes).sum::<usize>() <= IDLE_BYTES_MAX
+        {
+            idle.push(counted);
         }
-        outcome
-    })
+    });
+    outcome
 }
 
 fn run_sha1(
@@ -290,7 +303,7 @@ pub(super) fn run_script(
     script.note_run(supervisor.cpu_micros().saturating_sub(host.began_micros));
     let has_exceeded_limit = host.has_exceeded_limit;
     let nested = cx.nested()?;
-    nested.progress.is_in_script = false;
+    (nested.progress.is_in_script, nested.ignores_oom) = (false, false);
     if has_exceeded_limit {
         let text =
             reply.since(start).strip_prefix(b"-").unwrap_or(b"ERR the script exceeded a limit");
@@ -311,7 +324,7 @@ pub(crate) fn declares_writes(script: &Script) -> bool {
     flags.are_declared && !flags.no_writes
 }
 
-/// The host of a script: commands run on the slots that its request has locked.
+/// The host of a script: commands run on the slots that its request has locked, or at the owners of their keys.
 struct ScriptHost<'c, 'a> {
     cx: &'c mut Context<'a>,
     table: &'a dyn Dispatcher,
@@ -378,10 +391,14 @@ impl Host for ScriptHost<'_, '_> {
                 self.supervisor.record(spec, args, None, format!("-{refusal}").as_bytes());
                 return Err(refusal);
             }
-            let is_full = !self.allows_oom && self.cx.nested()?.is_out_of_memory();
-            if is_full && spec.flags.intersects(self.supervisor.refused_when_full()) {
-                self.supervisor.record(spec, args, None, b"-OOM command not allowed");
-                return Err(Error::OutOfMemory);
+            let nested = self.cx.nested()?;
+            if !nested.progress.has_written && spec.flags.contains(Flags::WRITE) {
+                nested.ignores_oom =
+                    self.allows_oom || !spec.flags.intersects(self.supervisor.refused_when_full());
+                if !nested.ignores_oom && nested.is_out_of_memory() {
+                    self.supervisor.record(spec, args, None, b"-OOM command not allowed");
+                    return Err(Error::OutOfMemory);
+                }
             }
             self.table.call(self.cx, spec, args, true, reply)
         });

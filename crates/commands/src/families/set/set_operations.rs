@@ -32,7 +32,7 @@ pub(crate) const SINTER: Spec = Spec {
     group: Group::Set,
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
-    flags: Flags::READ.and(Flags::ACCESS).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, intersection)),
     extras: &Extras { sources: SourceRule::Intersection, ..Extras::NONE },
 };
@@ -58,7 +58,7 @@ pub(crate) const SINTERSTORE: Spec = Spec {
     summary: "Stores the intersection of sets in a key.",
     arity: Arity::AtLeast(3),
     keys: Keys::Into(1),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, intersection)),
     extras: &Extras { misses: MissRule::Always, ..*SINTER.extras },
     ..SINTER
@@ -67,11 +67,7 @@ pub(crate) const SINTERSTORE: Spec = Spec {
 pub(crate) const SUNIONSTORE: Spec = Spec {
     name: "sunionstore",
     summary: "Stores the union of sets in a key.",
-    flags: Flags::WRITE
-        .and(Flags::DENY_OOM)
-        .and(Flags::OVERWRITE)
-        .and(Flags::UPDATE)
-        .and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, all_members)),
     extras: &Extras { sources: SourceRule::Whole, ..*SINTERSTORE.extras },
     ..SINTERSTORE

@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(Flags::ACCESS.and(Flags::DELETE), Flags::INSERT),
     flags: Flags::WRITE.and(Flags::FAST),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::SetMove, ..Extras::NONE },
+    extras: &Extras { events: EventRule::SetMove, plan: Some(plan), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -40,6 +40,19 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         if is_new {
             cx.edit::<Set>(destination)?.apply(SetEdit::Add(member));
         }
+    }
+    reply.integer(is_there.into());
+    Ok(())
+}
+
+fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let source = args.at(1);
+    let member = args.at(3);
+    let found = plans::probe_move(cx, args, &[b"SISMEMBER", source, member], "set")?;
+    let is_there = found.is_some_and(|it| it == b":1\r\n");
+    if is_there {
+        let calls = OwnerCalls::new(cx, OwnerCalls::WRITE).with(&[b"SREM", source, member]);
+        cx.write_all(calls.with(&[b"SADD", args.at(2), member]))?;
     }
     reply.integer(is_there.into());
     Ok(())

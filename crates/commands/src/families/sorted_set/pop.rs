@@ -58,7 +58,11 @@ pub(crate) const BZPOPMIN: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::SortedSet),
     }),
-    extras: &Extras { events: EventRule::Named("zpopmin"), ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::Named("zpopmin"),
+        plan: Some(plans::first_pop),
+        ..Extras::NONE
+    },
     ..ZPOPMIN
 };
 
@@ -71,7 +75,11 @@ pub(crate) const BZPOPMAX: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::SortedSet),
     }),
-    extras: &Extras { events: EventRule::Named("zpopmax"), ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::Named("zpopmax"),
+        plan: Some(plans::first_pop),
+        ..Extras::NONE
+    },
     ..BZPOPMIN
 };
 
@@ -83,7 +91,11 @@ pub(crate) const ZMPOP: Spec = Spec {
     keys: Keys::Counted(1),
     flags: Flags::WRITE.and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| pop_many(cx, args, 1, reply)),
-    extras: &Extras { events: EventRule::SortedSetPop, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::SortedSetPop,
+        plan: Some(plans::first_pop),
+        ..Extras::NONE
+    },
     ..ZPOPMIN
 };
 

@@ -97,7 +97,7 @@ pub(crate) const ZRANGESTORE: Spec = Spec {
     since: "6.2.0",
     arity: Arity::AtLeast(5),
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM),
     run: Run::Keys(store),
     extras: &Extras { misses: MissRule::Always, sources: SourceRule::Selection, ..Extras::NONE },
     ..ZRANGE

@@ -40,7 +40,7 @@ pub(crate) const ZUNION: Spec = Spec {
     group: Group::SortedSet,
     arity: Arity::AtLeast(3),
     keys: Keys::Counted(1),
-    flags: Flags::READ.and(Flags::ACCESS).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zunion", SetOperation::Union)),
     extras: &Extras::NONE,
 };
@@ -67,11 +67,7 @@ pub(crate) const ZUNIONSTORE: Spec = Spec {
     since: "2.0.0",
     arity: Arity::AtLeast(4),
     keys: Keys::IntoCounted,
-    flags: Flags::WRITE
-        .and(Flags::DENY_OOM)
-        .and(Flags::OVERWRITE)
-        .and(Flags::UPDATE)
-        .and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, "zunionstore", SetOperation::Union)),
     extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
     ..ZUNION

@@ -38,8 +38,26 @@ pub(crate) const SPEC: Spec = Spec {
         pin: Some(pin),
         awaits: WakeCondition::Value(Type::Stream),
     }),
-    extras: &Extras::NONE,
+    extras: &Extras { plan: Some(plans::streams), ..Extras::NONE },
 };
+
+/// Returns what `$` stands for in one key, or null if the key has another type. Only nodes send this command.
+pub(crate) static LAST_ID: Spec = Spec {
+    name: "*last-id",
+    arity: Arity::Exactly(2),
+    keys: Keys::At(1),
+    flags: Flags::READ,
+    run: Run::Keys(|cx, args, reply| {
+        reply.bulk_or_null(last_id(cx, args.at(1)));
+        Ok(())
+    }),
+    extras: &Extras { misses: MissRule::Never, ..Extras::NONE },
+    ..SPEC
+};
+
+fn last_id(cx: &mut Context<'_>, key: &[u8]) -> Option<String> {
+    Some(cx.view::<Stream>(key).ok()?.map_or(StreamId::MIN, StreamView::last_id).to_string())
+}
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = XreadArgs::parse(args, &SPEC)?;
@@ -195,10 +213,9 @@ fn pin(cx: &mut Context<'_>, args: Args<'_>) -> OwnedArgs {
     if let Ok(request) = XreadArgs::parse(args, &SPEC) {
         for (at, (key, id)) in request.streams(args).enumerate() {
             if id == b"$"
-                && let Ok(stream) = cx.view::<Stream>(key)
+                && let Some(last) = last_id(cx, key)
             {
-                let last = stream.map_or(StreamId::MIN, StreamView::last_id);
-                words[request.ids + at] = last.to_string().into_bytes();
+                words[request.ids + at] = last.into_bytes();
             }
         }
     }

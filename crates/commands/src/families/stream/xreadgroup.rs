@@ -43,7 +43,7 @@ pub(crate) const SPEC: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Change,
     }),
-    extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
+    extras: &Extras { events: EventRule::Silent, plan: Some(plans::streams), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

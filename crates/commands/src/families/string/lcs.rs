@@ -32,7 +32,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::AtLeast(3),
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::READ.and(Flags::ACCESS)),
-    flags: Flags::READ.and(Flags::ACCESS).and(Flags::READS_ACROSS_SLOTS),
+    flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -21,7 +21,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "msetex",
-    summary: "Sets several string keys with a time to live. All keys must be in the same slot.",
+    summary: "Sets several string keys with a time to live.",
     since: "8.4.0",
     group: Group::String,
     arity: Arity::AtLeast(4),
@@ -35,6 +35,7 @@ pub(crate) const SPEC: Spec = Spec {
     extras: &Extras {
         events: EventRule::SetManyKeys,
         deadline: DeadlineRule::OptionAfterPairs,
+        plan: Some(plans::all_or_none),
         ..Extras::NONE
     },
 };

@@ -24,7 +24,11 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::INSERT)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::Named("set"), ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::Named("set"),
+        plan: Some(plans::all_or_none),
+        ..Extras::NONE
+    },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -1,16 +1,16 @@
 //! *exec, from node to node: the parts of a transaction whose keys are on one node.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use annulet_resp::{Limits, OwnedArgs, Progress, RequestParser};
 use annulet_scripting::{Script, Sha1};
-use annulet_store::WatchToken;
+use annulet_store::Db;
 
 use crate::api::acl::script_user::{command_name, resolve_checked};
-use crate::api::context::Supervisor;
+use crate::api::context::{CallMode, OwnerCalls, Supervisor};
 use crate::api::prelude::*;
 use crate::api::script_cache::ScriptCache;
+use crate::api::transaction::{TransactionPart, exec_abort};
 use crate::families::scripting::{ScriptSource, eval, fcall};
 
 /// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
@@ -31,58 +31,16 @@ pub const EXEC_PARTS: Spec = Spec {
 pub static READ_PARTS: Spec =
     Spec { name: "*read", flags: Flags::READ.and(Flags::TRANSACTION_PARTS), ..EXEC_PARTS };
 
-/// Stands for the steps of a commit that have no commands, such as APPLY. The DataNode runs those steps itself.
+/// Stands for the steps of a commit that have no commands, such as APPLY. The DataNode runs those steps itself. The DECIDE of an
+/// interactive transaction has its messages as an argument.
 pub static COMMIT_STEP: Spec = Spec {
     name: "*step",
-    arity: Arity::Exactly(1),
+    arity: Arity::AtLeast(1),
     keys: Keys::None,
     flags: Flags::WRITE,
     run: Run::Keys(|_, _, _| Err(malformed())),
     ..EXEC_PARTS
 };
-
-const REQUEST: u8 = b'*';
-const CONTINUATION: u8 = b'C';
-const WATCHED: u8 = b'W';
-
-/// One part of a transaction.
-#[derive(Clone, Copy, Debug)]
-pub enum TransactionPart<'a> {
-    /// A request, as clients write it.
-    Request(&'a [u8]),
-    /// A further part of a request that was split by slot. It is no call of its own in the statistics.
-    Continuation(&'a [u8]),
-    /// The watcher that [`WATCH_KEYS`](super::WATCH_KEYS) has registered for the key. The transaction removes it.
-    Watched(WatchToken),
-}
-
-impl<'a> TransactionPart<'a> {
-    /// Returns the part as an argument.
-    pub fn encode(self) -> Cow<'a, [u8]> {
-        match self {
-            TransactionPart::Request(request) => request.into(),
-            TransactionPart::Continuation(request) => [&[CONTINUATION], request].concat().into(),
-            TransactionPart::Watched(watcher) => [vec![WATCHED], watcher.encode()].concat().into(),
-        }
-    }
-
-    fn decode(argument: &'a [u8]) -> Option<TransactionPart<'a>> {
-        let (kind, rest) = argument.split_first()?;
-        match *kind {
-            REQUEST => Some(TransactionPart::Request(argument)),
-            CONTINUATION => Some(TransactionPart::Continuation(rest)),
-            WATCHED => WatchToken::decode(rest).map(TransactionPart::Watched),
-            _ => None,
-        }
-    }
-}
-
-/// Returns the reply to an EXEC that is refused for this reason.
-pub fn exec_abort(reason: &Error) -> Error {
-    let text = reason.to_string();
-    let reason = text.strip_prefix("ERR ").unwrap_or(&text);
-    Error::Other(format!("EXECABORT Transaction discarded because of: {reason}"))
-}
 
 fn malformed() -> Error {
     Error::other("ERR malformed transaction from another node")
@@ -95,17 +53,22 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     // Held until the end, so that the cache does not evict them.
     let mut scripts = Vec::new();
     let mut is_unchanged = true;
+    let mut remote_watchers = OwnerCalls::new(cx, CallMode::Probe);
     for (key, part) in pairs() {
         match TransactionPart::decode(part).ok_or_else(malformed)? {
             TransactionPart::Request(request) | TransactionPart::Continuation(request) => {
                 scripts.extend(admit(cx, request)?)
             }
+            TransactionPart::Watched(_) if !cx.holds(key) => remote_watchers.add_part(key, part),
             TransactionPart::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
         }
     }
+    is_unchanged &= remote_watchers.len() == cx.call_owners(remote_watchers)?.len();
     // A rollback restores the watchers, so a transaction that runs again checks them again.
     for (key, part) in pairs() {
-        if let Some(TransactionPart::Watched(watcher)) = TransactionPart::decode(part) {
+        if let Some(TransactionPart::Watched(watcher)) = TransactionPart::decode(part)
+            && cx.holds(key)
+        {
             cx.unwatch(key, watcher);
         }
     }
@@ -245,6 +208,20 @@ pub fn visit_requests(args: Args<'_>, mut visit: impl FnMut(Args<'_>) -> bool) {
             return;
         }
     }
+}
+
+/// Returns whether a request whose keys are in several slots has to run as an interactive transaction. The alternative is to give each
+/// owner its part at once, which suits MSET, and a transaction whose commands each stay within one slot.
+pub fn is_interactive(table: &dyn Dispatcher, spec: &Spec, args: Args<'_>, db: Db) -> bool {
+    let mut is_found = !matches!(spec.run, Run::Split { .. });
+    if spec.flags.contains(Flags::TRANSACTION_PARTS) {
+        visit_requests(args, |args| {
+            is_found = resolve_checked(table, args)
+                .is_ok_and(|spec| spec.is_script() || spec.needs_plan(args, db));
+            !is_found
+        });
+    }
+    is_found
 }
 
 /// Returns whether the name of a request's command may be that of a command that runs a script.

@@ -42,6 +42,6 @@ fn unwatch(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outco
 }
 
 /// Decodes a watcher that another node has sent.
-pub(crate) fn parse_watcher(bytes: &[u8]) -> Result<WatchToken, Error> {
+fn parse_watcher(bytes: &[u8]) -> Result<WatchToken, Error> {
     WatchToken::decode(bytes).ok_or_else(|| Error::other("ERR malformed watcher from another node"))
 }

@@ -158,11 +158,6 @@ pub(super) const ANNULET: &[MetricRow] = &[
         .exported("annulet_repeated_reads_total", "Reads across nodes that were repeated because a key may have changed meanwhile"),
     MetricRow::gauge("annulet_open_intents", |it| get(&it.node.slots.transactions.open_intents))
         .exported("annulet_open_intents", "Prepared parts of transactions in this node's slots, whose keys are locked"),
-    MetricRow::counter("annulet_sharding_refusals", |it| get(&it.node.stats.sharding_refusals.total))
-        .exported(
-            "annulet_sharding_refusals_total",
-            "Requests with a command that was refused because its database is sharded",
-        ),
     MetricRow::counter("annulet_coalesced_reads", |it| get(&it.node.stats.coalesced_reads))
         .exported(
             "annulet_coalesced_reads_total",

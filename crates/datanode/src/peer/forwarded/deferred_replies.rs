@@ -22,6 +22,7 @@ use tokio::sync::{Notify, watch};
 use super::held_answers::HeldAnswers;
 use super::parked_answers::ParkedAnswers;
 use super::{FrameHeader, HeldAnswer, PendingRequests};
+use crate::exec::call::NotRun;
 use crate::exec::key_locks::Wakeups;
 use crate::gated::Hold;
 use crate::node::Node;
@@ -502,34 +503,38 @@ async fn run_offloaded(
     let until = Cell::new(*deadline);
     // Backpressure: the link may have filled while the request waited for a thread.
     let begin_before = || if deferred.has_room() { until.get() } else { 0 };
-    let mut work = pin!(frame.run_offloaded(node, pending, begin_before));
-    loop {
-        let done = tokio::select! {
-            biased;
-            // The sender has given the request up.
-            () = deferred.closed() => return,
-            done = &mut work => done,
-            () = tokio::time::sleep(notify::until(*deadline) / 2) => {
-                *deadline = deferred.send_keepalive(frame, timeout_ms);
-                until.set(*deadline);
-                continue;
+    let done = {
+        let mut work = pin!(frame.run_offloaded(node, pending, begin_before));
+        loop {
+            tokio::select! {
+                biased;
+                // The sender has given the request up.
+                () = deferred.closed() => return,
+                done = &mut work => break done,
+                () = tokio::time::sleep(notify::until(*deadline) / 2) => {
+                    *deadline = deferred.send_keepalive(frame, timeout_ms);
+                    until.set(*deadline);
+                }
             }
-        };
-        deferred.explain_delay(node, frame, clock::boot_millis());
-        let mut ready = deferred.ready.borrow_mut();
-        match done {
-            Some((index, done)) if frame.exceeds_window(done.reply.len()) => {
-                let answer = frame.answer_one(index, done.reply, &done.report);
-                ready.add(frame.id, |out| frame.park(node, index, answer, &deferred.parked, out))
-            }
-            Some((index, done)) => {
-                ready.add_vectored(frame.id, frame.answer_one(index, done.reply, &done.report))
-            }
-            None => ready.add(frame.id, |out| frame.answer_none(out)),
         }
-        *deadline = clock::boot_millis() + timeout_ms;
-        return deferred.wake.raise();
+    };
+    deferred.explain_delay(node, frame, clock::boot_millis());
+    let mut ready = deferred.ready.borrow_mut();
+    match done {
+        Some((index, Ok(done))) if frame.exceeds_window(done.reply.len()) => {
+            let answer = frame.answer_one(index, done.reply, &done.report);
+            ready.add(frame.id, |out| frame.park(node, index, answer, &deferred.parked, out))
+        }
+        Some((index, Ok(done))) => {
+            ready.add_vectored(frame.id, frame.answer_one(index, done.reply, &done.report))
+        }
+        Some((index, Err(NotRun::NeedsOtherSlots))) => {
+            ready.add(frame.id, |out| frame.return_all(std::mem::take(pending), index, out))
+        }
+        Some((_, Err(_))) | None => ready.add(frame.id, |out| frame.answer_none(out)),
     }
+    *deadline = clock::boot_millis() + timeout_ms;
+    deferred.wake.raise();
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ops::Range;
 
 use annulet_commands::COMMIT_STEP;
-use annulet_commands::{CommandTable, Group, Run, Spec, resolve_checked};
+use annulet_commands::{CommandTable, Run, Spec, resolve_checked};
 use annulet_resp::{Args, Batch, Progress, RequestParser};
 use annulet_ring::Slot;
 use annulet_store::{Db, KeyHash};
@@ -170,9 +170,7 @@ impl ParsedCommand {
     #[inline(always)]
     pub(super) fn slots(&self, db: Db, args: Args<'_>) -> Slots {
         match self.first_slot {
-            Some(slot) if self.spec.keys.is_single() && self.spec.group != Group::Generic => {
-                Slots::from([slot])
-            }
+            Some(slot) if self.spec.keys.is_single() => Slots::from([slot]),
             _ => slots_of(self.spec, db, args),
         }
     }
@@ -198,14 +196,7 @@ fn mark_commands_before_writes(commands: &mut [ParsedCommand], db: Db) {
 /// Looks up the command that these arguments name. Returns `None` if it is unknown, or if nodes never forward it.
 #[inline]
 pub(super) fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
-    // Internal commands begin with a star. Looking one up among those of clients would format an error that nobody reads.
-    let spec = match args.name().starts_with(b"*") {
-        true => {
-            annulet_commands::find_internal(args.name()).filter(|it| it.arity.accepts(args.len()))
-        }
-        false => annulet_commands::resolve(args).ok(),
-    };
-    let spec = spec.or_else(|| resolve_checked(&CommandTable, args).ok())?;
+    let spec = resolve_checked(&CommandTable, args).ok()?;
     let has_slots =
         db.is_unsharded() || spec.keys.first(args).is_some() || std::ptr::eq(spec, &COMMIT_STEP);
     (spec.runs_on_locked_slots(db) && has_slots).then_some(spec)

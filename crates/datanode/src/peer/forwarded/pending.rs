@@ -23,6 +23,8 @@ pub(crate) enum DeferReason {
     /// The command is returned to the forwarding node without running. It cannot run at once, and too many commands are already
     /// waiting on this node. Or it lacks room for its reply, and its priority may have risen by the next attempt.
     Overloaded,
+    /// The command is returned to the forwarding node without running, because it uses keys outside its slot.
+    NeedsOtherSlots,
     /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the window
     /// or the limit on running time, or the command is behind the fence of a retry.
     Full,
@@ -50,6 +52,9 @@ impl DeferredSlots {
 
     /// Records that a forwarded command could not run on `slots`, so that later commands of the same batch cannot overtake it there.
     pub(crate) fn add(&mut self, slots: &[Slot], reason: DeferReason) {
+        // The later commands are only sent again.
+        let reason =
+            if reason == DeferReason::NeedsOtherSlots { DeferReason::Full } else { reason };
         self.0.extend(slots.iter().map(|slot| (*slot, reason)));
     }
 }

@@ -36,7 +36,7 @@ fn the_example_in_the_protocol_document_is_what_a_node_sends() {
     assert_eq!(encode(&part), b"\x0b10923-16383\x00\x05\x01\x00\x00\x00a");
 }
 
-/// Checks that a body of protocol 28 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
+/// Checks that a body of protocol 29 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
 #[track_caller]
 fn check_body<T: Serialize + DeserializeOwned>(name: &str, body: &[u8]) {
     let value: T = decode(body).expect(name);

@@ -10,6 +10,7 @@ use annulet_net::clock;
 use crate::node::Node;
 use crate::peer::forwarded::deferred_replies::{DeferredReplies, spawn};
 use crate::peer::link::wire::CallFrame;
+use crate::peer::requests::RenewWorkspaces;
 use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
@@ -41,6 +42,7 @@ pub(super) fn serve(
         FlushScripts::NAME => serve_as::<FlushScripts>,
         Gather::NAME => serve_as::<Gather>,
         GetScripts::NAME => serve_as::<GetScripts>,
+        RenewWorkspaces::NAME => serve_as::<RenewWorkspaces>,
         KillScripts::NAME => serve_as::<KillScripts>,
         ListScripts::NAME => serve_as::<ListScripts>,
         LongestFunction::NAME => serve_as::<LongestFunction>,

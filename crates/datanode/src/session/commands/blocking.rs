@@ -2,13 +2,17 @@
 //!
 //! The command waits at the owner of its slot, which may be this node. It waits in turns of limited length, and the owner is
 //! looked up again for each turn. The command therefore follows its slot through a migration or a failover.
+//!
+//! A command with keys in several slots waits at [all their owners](spread).
+
+mod spread;
 
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{BlockingSpec, DatabaseAccess, Run, Spec, UnblockMode};
+use annulet_commands::{BlockingSpec, DatabaseAccess, Mode, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply};
 use annulet_ring::Slot;
@@ -109,7 +113,7 @@ async fn run(
     out: &mut BytesMut,
 ) -> Result<Option<Arc<Vec<u8>>>, Error> {
     let RequestHead { spec, mut db, .. } = command.head;
-    let mut slot = slot_of(command, db)?;
+    let (mut slot, mut is_spread) = slot_of(shared, command, db)?;
     let since = (clock::unix_micros(), random::u64());
     let deadline = match timeout(spec, command.args.as_args())? {
         None | Some(0) => u64::MAX,
@@ -136,7 +140,7 @@ async fn run(
         // The wait goes on after a switch of the database's mode, unless a lost attempt may have taken an element in the old mode.
         let current = shared.node.memory.commands.databases.current(db);
         if current != db && shared.local_retry(command.reply_index).is_none() {
-            (db, slot) = (current, slot_of(command, current)?);
+            (db, (slot, is_spread)) = (current, slot_of(shared, command, current)?);
             shared.writes.include_all_slots();
         }
         if ends_with_null(shared, command, blocking.unblocked(), is_timed_out)? {
@@ -151,10 +155,16 @@ async fn run(
             _ => LONG_POLL_MS_MAX,
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
-        let turn = LongPoll { db, slot, since, has_waited: has_run, budget_ms };
+        let turn =
+            LongPoll { db, slot, since, has_waited: has_run, only_reports: false, budget_ms };
         let cancellation = &blocking.cancellation;
-        let outcome =
-            ask(shared, command, turn, args.clone(), cancellation, &mut retry, lease_end_ms).await;
+        let outcome = match is_spread {
+            true => spread::poll(shared, command, turn, args.clone(), cancellation).await,
+            false => {
+                ask(shared, command, turn, args.clone(), cancellation, &mut retry, lease_end_ms)
+                    .await
+            }
+        };
         match exclude_blocked_time(shared, outcome, slot, now)? {
             WaitOutcome::Reply(done) => {
                 *command.report.borrow_mut() = done.report;
@@ -253,8 +263,12 @@ async fn may_time_out(
     Ok(true)
 }
 
-/// Returns the slot of a blocking command in `db`. Fails if its keys are too many, or in several slots.
-fn slot_of(command: &BarrierCommand, db: Db) -> Result<Slot, Error> {
+/// Returns the first slot of a blocking command in `db`, and whether it has further ones. Fails if its keys are too many.
+fn slot_of(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    db: Db,
+) -> Result<(Slot, bool), Error> {
     let spec = command.head.spec;
     let args = command.args.as_args();
     if spec.keys.positions(args).len() > KEYS_MAX {
@@ -262,19 +276,23 @@ fn slot_of(command: &BarrierCommand, db: Db) -> Result<Slot, Error> {
         return Err(Error::Other(format!("ERR {name} takes at most {KEYS_MAX} keys")));
     }
     match slots_of(spec, db, args)[..] {
-        [slot] => Ok(slot),
-        _ => Err(Error::CrossSlot { db: db.number() }),
+        [slot] => Ok((slot, false)),
+        [first, ..] if shared.mode == Mode::Standalone => Ok((first, true)),
+        _ => Err(Error::CrossSlot),
     }
 }
 
 /// The parameters of one long poll: a period of limited length in which a command such as BLPOP waits for data on the node that owns
 /// its slot. The command repeats such polls until its own timeout.
+#[derive(Clone, Copy)]
 struct LongPoll {
     db: Db,
     slot: Slot,
     since: ArrivalOrder,
     /// True if the blocking command has already waited for data in an earlier long poll.
     has_waited: bool,
+    /// See [`BlockedRequest::only_reports`].
+    only_reports: bool,
     budget_ms: u64,
 }
 
@@ -283,7 +301,7 @@ struct LongPoll {
 async fn ask(
     shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
-    LongPoll { db, slot, since, has_waited, budget_ms }: LongPoll,
+    LongPoll { db, slot, since, has_waited, only_reports, budget_ms }: LongPoll,
     args: OwnedArgs,
     cancellation: &Cancellation,
     retry: &mut Retry<'_>,
@@ -301,6 +319,7 @@ async fn ask(
             args,
             since,
             has_waited,
+            only_reports,
             origin: None,
             routed_by: NOT_FORWARDED,
             tracker_id: shared.tracker_id.get(),
@@ -320,8 +339,10 @@ async fn ask(
         clock::boot_millis() + keepalive_ms + shared.node.settings.initial.forward_timeout_ms;
     let mut request_id = 0;
     let sent = shared.send_time();
-    let ids = shared.encode_ids(sent, std::iter::once(command.reply_index));
-    let is_repeatable = shared.retries_writes_on_silence() || !head.spec.is_write();
+    let may_take = head.spec.is_write() && !only_reports;
+    let ids =
+        (!only_reports).then(|| shared.encode_ids(sent, std::iter::once(command.reply_index)));
+    let is_repeatable = shared.retries_writes_on_silence() || !may_take;
     // The command may wait for hours, while more clients come and keys take the free memory. So its window is small.
     shared.update_window();
     let window_bytes = shared.frame_window(1).min(LARGE_REPLY_BYTES as u32);
@@ -336,17 +357,22 @@ async fn ask(
             version: head.version,
             since,
             has_waited,
+            only_reports,
             budget_ms,
             topology: route.topology,
             window_bytes,
             request: &request,
-            ids: &ids,
+            ids: ids.as_deref().unwrap_or_default(),
             tracker_id: shared.tracker_id.get(),
         }
         .encode(out);
     });
     let wait = RemoteWait { link: route.owner, id: request_id };
-    match await_remote(shared, wait, answer.response(), cancellation).await {
+    let response = match only_reports {
+        true => spread::await_report(wait, answer.response()).await,
+        false => await_remote(shared, wait, answer.response(), cancellation).await,
+    };
+    match response {
         PeerResponse::Answer(parts) => {
             Ok(match parts.first().and_then(|result| decode_outcome(result)) {
                 Some(WaitOutcome::Reply(done)) => {
@@ -355,7 +381,7 @@ async fn ask(
                 outcome => outcome.unwrap_or(WaitOutcome::NotRun),
             })
         }
-        PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
+        PeerResponse::Unknown { reason, .. } if may_take => {
             // The link is closed, or has queued a `DROP` for the poll, which its later timestamps cannot overtake.
             lease_end_ms.set(clock::boot_millis() + POP_LEASE_END_MS);
             shared.note_in_doubt(command.reply_index, head.spec, sent, &reason);

@@ -41,8 +41,9 @@ pub(crate) fn holds(connection: &Connection, node: &Node, request: &Request<'_>)
     let spec = request.spec;
     let uses_keys = !matches!(spec.run, Run::Session(_) | Run::Node(..) | Run::PubSub(_));
     let may_use_database = request.db.number() == paused
-        || spec.flags.contains(Flags::ALL_DATABASES)
-        || request.names_other_database();
+        || spec.flags.intersects(
+            Flags::ALL_DATABASES.and(Flags::MOVES_TO_DATABASE).and(Flags::COPIES_TO_DATABASE),
+        );
     if !(uses_keys && may_use_database) {
         return false;
     }

@@ -9,7 +9,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::READ_PARTS;
+use annulet_commands::{CommandTable, READ_PARTS, is_interactive};
 use annulet_commands::{Group, NodeCommand, Run, Spec, Transaction, exec_abort, no_script};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
@@ -113,12 +113,8 @@ impl TransactionState {
                     (Transaction::Multi, true) => return fail("ERR MULTI calls can not be nested"),
                     (Transaction::Exec, false) => return fail("ERR EXEC without MULTI"),
                     (Transaction::Exec, true) => {
-                        let is_switched = self.queue().is_some_and(|it| it.has_seen_mode_switch);
                         self.discard(it);
-                        return fail(match is_switched {
-                            true => "EXECABORT Transaction discarded because the mode of the database was switched.",
-                            false => "EXECABORT Transaction discarded because of previous errors.",
-                        });
+                        return fail("EXECABORT Transaction discarded because of previous errors.");
                     }
                     (Transaction::Discard, false) => return fail("ERR DISCARD without MULTI"),
                     (Transaction::Watch, _) => {
@@ -176,14 +172,11 @@ impl TransactionState {
         connection.reply_error(spec, error);
     }
 
-    /// Prepares an open transaction for the new mode of its database. It fails at EXEC if that mode refuses one of its commands.
+    /// Prepares an open transaction for the new mode of its database.
     #[cold]
-    pub(crate) fn note_mode_switch(&mut self, connection: &Connection) {
+    pub(crate) fn note_mode_switch(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.memory_check = MemoryCheck::default();
-            if queue.queue_again(connection).is_err() {
-                (queue.is_aborted, queue.has_seen_mode_switch) = (true, true);
-            }
         }
     }
 
@@ -261,13 +254,13 @@ impl TransactionState {
         let watched = watch::take(&connection.shared);
         let spec = if queue.only_reads() && watched.is_empty() { &READ_PARTS } else { &PARTS };
         let args = queue.take_request(spec, node, &watched);
-        if request.db.is_unsharded() {
-            let switch = &node.migration.mode_switch;
-            switch.note_request(request.db, &PARTS, args.as_args(), request.now_micros);
-        }
         if !is_exclusive {
-            let request = Request { spec, args: args.as_args(), encoded: None, ..request };
-            let slots = slots_of(spec, request.db, request.args);
+            let args = args.as_args();
+            let slots = slots_of(spec, request.db, args);
+            // Only the interactive path keeps the messages of scripts in several slots in order.
+            let is_remote = request.is_remote
+                || slots.len() > 1 && is_interactive(&CommandTable, spec, args, request.db);
+            let request = Request { spec, args, encoded: None, is_remote, ..request };
             return start::run_or_queue(connection, node, &request, &slots);
         }
         barrier::spawn(&connection.shared, request, async move |shared, command, out| {
@@ -386,7 +379,8 @@ async fn run_at_owners(
     let split = SplitRequest { head, args };
     chunked::check_slot(shared, &split).await?;
     let outcome = split::run_for_barrier(shared, &split, command, has_one_slot).await;
-    if !has_one_slot && outcome.is_ok() {
+    let may_be_trial = || !has_one_slot || is_interactive(&CommandTable, head.spec, args, head.db);
+    if !watched.is_empty() && outcome.is_ok() && may_be_trial() {
         // A trial restores the watchers that it has checked.
         watch::release(shared, watched.to_vec());
     }

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use annulet_commands::{
-    CommandTable, DenialContext, EXEC_PARTS, Flags, FunctionChange, Group, Mode, NodeCommand,
-    PubSub, Run, ScriptSource, Session, Sha1, Spec, TransactionPart, check_in_transaction,
-    check_nested_flushall, cross_database_error, exec_abort, is_fcall, is_script_flush, resolve,
-    with_permissions,
+    CommandTable, DenialContext, EXEC_PARTS, Flags, FunctionChange, Mode, NodeCommand, PubSub, Run,
+    ScriptSource, Session, Sha1, Spec, TransactionPart, check_in_transaction,
+    check_nested_flushall, exec_abort, is_fcall, is_script_flush, resolve, with_permissions,
 };
 use annulet_resp::{Args, Error, OwnedArgs, write_request};
 use annulet_ring::Slot;
@@ -18,7 +17,6 @@ use super::watch::WatchRegistration;
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::peer::wire::parse_request;
-use crate::session::connection::Connection;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 
@@ -44,8 +42,6 @@ pub(crate) struct TransactionQueue {
     pub(super) bytes: usize,
     /// True if a command was refused instead of being queued. EXEC then fails.
     pub(super) is_aborted: bool,
-    /// True if the transaction is aborted because the new mode of its database refuses one of its commands.
-    pub(super) has_seen_mode_switch: bool,
     /// The scripts that the queued commands will add to the script cache, by their SHA1.
     pub(super) new_scripts: BTreeMap<Sha1, Vec<u8>>,
     /// True if SCRIPT FLUSH has been queued.
@@ -63,7 +59,7 @@ pub(crate) struct TransactionQueue {
 }
 
 pub(super) enum QueuedCommand {
-    /// A command that runs while the transaction's slots are locked. Its `key` determines its slot. A command without a key,
+    /// A command that runs while the transaction's slots are locked. Its first `key` determines its slot. A command without a key,
     /// such as PUBLISH, runs on the same node as the transaction's first key.
     Keys { key: Option<Vec<u8>>, request: Vec<u8> },
     /// A command such as MGET whose keys are in several slots. It is queued as one smaller command per slot.
@@ -188,35 +184,6 @@ impl TransactionQueue {
             None => {}
         }
         queued(request, shared)
-    }
-
-    /// Checks and splits the queued commands again, for the mode that the connection's database has now.
-    ///
-    /// # Errors
-    /// The error with which that mode refuses a command.
-    pub(super) fn queue_again(&mut self, connection: &Connection) -> Result<(), Error> {
-        let Session { db, version, .. } = connection.session;
-        // The parts of a command that is already split run in either mode.
-        for command in &mut self.commands {
-            let QueuedCommand::Keys { request, .. } = command else { continue };
-            let args = parse_request(request).ok_or(Error::Syntax)?;
-            let args = args.as_args();
-            let spec = resolve(args)?;
-            let request = Request {
-                spec,
-                args,
-                encoded: None,
-                db,
-                version,
-                now_micros: 0,
-                is_remote: false,
-                is_followed: false,
-            };
-            let again = queued(request, &connection.shared)?;
-            self.bytes = self.bytes - command.memory_bytes() + again.memory_bytes();
-            *command = again;
-        }
-        Ok(())
     }
 
     /// Checks the queued commands against the user's current ACL permissions. A command that is now denied is replaced by its error.
@@ -354,18 +321,15 @@ pub(super) fn queued(
         _ => {}
     }
     check_nested_flushall(spec)?;
-    if request.is_transfer(&shared.node) {
-        return Err(cross_database_error());
-    }
-    let slots = slots_of(spec, db, args);
-    if slots.len() > 1 {
+    if slots_of(spec, db, args).len() > 1 {
         // Cluster clients have to send each command to the owner of all its keys.
-        let split = if shared.mode == Mode::Cluster { None } else { SplitCommand::of(request) };
-        return split.map(QueuedCommand::Split).ok_or(Error::CrossSlot { db: db.number() });
+        if shared.mode == Mode::Cluster {
+            return Err(Error::CrossSlot);
+        }
+        if let Some(split) = SplitCommand::of(request) {
+            return Ok(QueuedCommand::Split(split));
+        }
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
-    if key.is_none() && !db.is_unsharded() && spec.group != Group::Scripting {
-        return Err(Error::NeedsAllSlots { command: spec.name, db: db.number() });
-    }
     Ok(QueuedCommand::Keys { key, request: bytes.to_vec() })
 }

@@ -23,8 +23,8 @@ pub(crate) struct SplitCommand {
 }
 
 impl SplitCommand {
-    /// Splits a multi-key command such as MGET into one smaller command per slot. Returns `None` if the command needs all of its keys
-    /// in one slot.
+    /// Splits a multi-key command such as MGET into one smaller command per slot. Returns `None` if the command cannot be
+    /// split.
     pub(crate) fn of(request: Request<'_>) -> Option<Self> {
         let Request { spec, args, db, version, .. } = request;
         let Run::Split { .. } = spec.run else { return None };

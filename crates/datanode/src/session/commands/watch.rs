@@ -39,7 +39,7 @@ pub(crate) struct WatchRegistration {
 
 /// Returns a new token that identifies one WATCH in the whole cluster.
 pub(crate) fn new_watcher(node: &Node) -> WatchToken {
-    WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64(), is_strict: false }
+    WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64() }
 }
 
 /// Starts a task that runs WATCH. The connection's later requests wait until the task ends. The keys may be on any node, except that a

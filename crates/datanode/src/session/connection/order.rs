@@ -271,7 +271,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 self.forget(&command);
                 true
             }
-            AttemptOutcome::NeedsOffload => {
+            AttemptOutcome::NeedsTask => {
                 self.start(command, executor);
                 false
             }
@@ -423,13 +423,14 @@ impl<O: PartialEq> CommandOrder<O> {
                 self.len -= 1;
                 self.bytes -= frame.request(index).len();
             }
-            FrameOutcome::Again | FrameOutcome::Stalled(_) => {
+            FrameOutcome::Again | FrameOutcome::NeedsOtherSlots | FrameOutcome::Stalled(_) => {
                 slot_queue.insert(Rc::new(PendingCommand {
                     reply_index: sent.reply_index,
                     head: RequestHead { spec: sent.spec, db: frame.db, version: frame.version },
                     slots: SmallVec::from(&[sent.slot]),
                     request: frame.request(index).to_vec(),
                     arrival_ms: sent.arrival_ms,
+                    needs_other_slots: matches!(settled, FrameOutcome::NeedsOtherSlots).into(),
                 }));
                 if let FrameOutcome::Stalled(wait_reason) = settled {
                     slot_queue.set_wait_reason(wait_reason);

@@ -1,13 +1,11 @@
 //! A parsed request of a client, and what happens to the batch after it.
 
-use annulet_commands::{CrossDbTransfer, Group, Spec};
+use annulet_commands::Spec;
 use annulet_resp::{Args, Version, write_request};
-use annulet_ring::ShardedDatabases;
 use annulet_store::Db;
 use bytes::BytesMut;
 
 use crate::exec::call::RequestHead;
-use crate::node::Node;
 
 /// A parsed request. Its arguments are borrowed from the connection's input buffer.
 #[derive(Clone, Copy)]
@@ -42,20 +40,6 @@ impl Request<'_> {
         match self.encoded {
             Some(encoded) => out.extend_from_slice(encoded),
             None => write_request(out, self.args.iter()),
-        }
-    }
-
-    /// Returns whether the request is a MOVE or COPY into another database, in any mode.
-    pub(crate) fn names_other_database(&self) -> bool {
-        CrossDbTransfer::parse(self.spec, self.args, self.db, ShardedDatabases::NONE).is_some()
-    }
-
-    /// Returns whether the request is a MOVE or COPY from or to an unsharded database. The two keys may then be on different nodes.
-    #[inline]
-    pub(crate) fn is_transfer(&self, node: &Node) -> bool {
-        self.spec.group == Group::Generic && {
-            let sharded = node.memory.commands.databases.sharded();
-            CrossDbTransfer::parse(self.spec, self.args, self.db, sharded).is_some()
         }
     }
 }

@@ -325,11 +325,6 @@ impl ConnectionState {
         self.set_barrier_bytes(self.barrier.bytes.get() + bytes);
     }
 
-    /// Takes back what [`add_barrier_bytes`](Self::add_barrier_bytes) has added.
-    pub(crate) fn subtract_barrier_bytes(&self, bytes: usize) {
-        self.set_barrier_bytes(self.barrier.bytes.get().saturating_sub(bytes));
-    }
-
     /// Sends `part` as the next piece of a long reply, clears `part`, and waits until the client has read enough. Returns false and
     /// does nothing if `part` is still too short to be worth sending. All earlier replies must be ready.
     pub(crate) async fn send_part(&self, reply_index: ReplyIndex, part: &mut BytesMut) -> bool {

@@ -53,7 +53,7 @@ impl WriteTrackers {
                     })
                 });
             writes.since_version.get_or_insert_with(|| node.topology.view().version());
-            writes.add(node, request, first_slot);
+            writes.add(request, first_slot);
             tracker.set(Some(writes));
         };
         if node.durability.replication.is_enabled() {
@@ -76,22 +76,20 @@ impl WriteTrackers {
 }
 
 impl UnconfirmedWrites {
-    fn add(&mut self, node: &Node, request: &Request<'_>, first_slot: Option<Slot>) {
+    fn add(&mut self, request: &Request<'_>, first_slot: Option<Slot>) {
         let Request { spec, db, .. } = *request;
         // The commands of a transaction were noted when they were queued.
         let Some(slots) = self.slots.as_mut().filter(|_| spec.group != Group::Transactions) else {
             return;
         };
         let has_one_slot = match db.slot() {
-            _ if request.is_transfer(node) => false,
             Some(_) => !matches!(spec.run, Run::Slots { .. }),
             None => {
                 !matches!(spec.run, Run::Split { .. })
                     || spec.keys.positions(request.args).len() == 1
             }
         };
-        let destination = spec.destination(request.args).map(|key| db.slot_of(key));
-        match db.slot().or(destination).or(first_slot).filter(|_| has_one_slot) {
+        match db.slot().or(first_slot).filter(|_| has_one_slot) {
             Some(slot) if slots.contains(&slot) => {}
             Some(slot) if slots.len() < WRITTEN_SLOTS_MAX => slots.push(slot),
             Some(_) | None => self.slots = None,

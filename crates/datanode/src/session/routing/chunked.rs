@@ -216,7 +216,7 @@ pub(crate) async fn check_slot(
     let keys = split.keys();
     for first in (0..keys).step_by(KEYS_MAX) {
         if (first..keys.min(first + KEYS_MAX)).any(|key| split.slot(key) != slot) {
-            return Err(Error::CrossSlot { db: split.head.db.number() });
+            return Err(Error::CrossSlot);
         }
         pause.step().await;
     }

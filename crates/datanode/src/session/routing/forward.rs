@@ -84,11 +84,11 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
 }
 
-/// Starts the task of a command that is slow or has several slots.
+/// Starts the task of a command that is slow or uses several slots.
 /// `progress_ms` is when the commands before it last made progress, or 0.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>, progress_ms: u64) {
     match command.slots[..] {
-        [] | [_] => offload::spawn(shared, command),
+        [] | [_] if !command.needs_other_slots.get() => offload::spawn(shared, command),
         _ => split::spawn(shared, command, progress_ms),
     }
 }
@@ -133,7 +133,7 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
         WaitReason::Stalled(_) | WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => shared
             .deadline(since_ms)
             .min(soon + shared.node.settings.initial.forward_timeout_ms / 4),
-        WaitReason::NoOwner => shared.deadline(since_ms),
+        WaitReason::NoOwner | WaitReason::NeedsOtherSlots => shared.deadline(since_ms),
         WaitReason::AwaitingCommit => since_ms + REDIRECT_DELAY_MS,
         WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::Unreachable(_) => {
             shared.deadline(since_ms).min(soon)
@@ -163,6 +163,9 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             // later write of the same client on a new connection.
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
             return AttemptOutcome::Settled;
+        }
+        if command.needs_other_slots.get() {
+            return AttemptOutcome::NeedsTask;
         }
         // An unreachable owner was noted when the command failed to reach it. The slot may have another owner by now.
         if let Some(reason) = last.filter(|it| !matches!(it, WaitReason::Unreachable(_))) {
@@ -194,7 +197,11 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         let redirects = shared.redirects(command.head.db);
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,
-            Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
+            Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsTask,
+            Err(NotRun::NeedsOtherSlots) => {
+                command.needs_other_slots.set(true);
+                return AttemptOutcome::NeedsTask;
+            }
             Err(NotRun::Stalled(stall)) => {
                 if stall.ends_by_itself(node.network.has_namenode()) {
                     *progress_ms = now;

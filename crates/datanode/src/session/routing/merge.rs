@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use annulet_commands::{MergePolicy, Run};
+use annulet_resp::encoded::{first_line, split_element};
 use annulet_resp::{Error, Reply};
 use bytes::BytesMut;
 
@@ -57,7 +58,7 @@ impl MergedReply {
     /// reply is an error or has an unexpected form.
     pub(crate) fn add(&mut self, keys: &[usize], reply: &[u8]) -> Result<(), Error> {
         let unexpected = || Error::Other("ERR unexpected reply from another node".to_owned());
-        let (line, rest) = split_line(reply).ok_or_else(unexpected)?;
+        let (line, rest) = first_line(reply).ok_or_else(unexpected)?;
         match (self, line.split_first()) {
             (_, Some((b'-', text))) => {
                 let text = String::from_utf8_lossy(text);
@@ -109,11 +110,6 @@ impl MergedReply {
         elements.iter().map(|element| bytes.get(element.clone()).unwrap_or_default())
     }
 
-    /// Returns the reply's array elements, one per key, without their RESP encoding. A null element becomes the empty string.
-    fn strings(&self) -> Vec<Vec<u8>> {
-        self.elements().map(|element| string_of(element).unwrap_or_default().to_vec()).collect()
-    }
-
     /// Returns the approximate length of the complete reply, in bytes.
     pub(crate) fn length(&self) -> usize {
         /// The length of an integer reply or of the header of an array, in bytes.
@@ -123,13 +119,6 @@ impl MergedReply {
             Self::Whole(whole) => whole.len(),
             Self::Sum(_) | Self::Ok | Self::Aborted => LINE_BYTES_MAX,
         }
-    }
-
-    /// Returns the first `N` array elements of the reply, without their RESP encoding. A null or missing element becomes the empty
-    /// string.
-    pub(crate) fn into_strings<const N: usize>(self) -> [Vec<u8>; N] {
-        let mut strings = self.strings().into_iter();
-        std::array::from_fn(|_| strings.next().unwrap_or_default())
     }
 
     /// Writes the merged result as a complete reply.
@@ -153,36 +142,6 @@ impl MergedReply {
     }
 }
 
-/// Returns the bytes of an encoded bulk string, or `None` for a null.
-pub(crate) fn string_of(element: &[u8]) -> Option<&[u8]> {
-    split_line(element)?.1.strip_suffix(b"\r\n")
-}
-
-fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
-    let end = reply.windows(2).position(|pair| pair == b"\r\n")?;
-    Some((&reply[..end], &reply[end + 2..]))
-}
-
-/// Splits encoded RESP data into its first complete element and the bytes after that element.
-fn split_element(reply: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut end = 0;
-    let mut left = 1_usize;
-    while left > 0 {
-        left -= 1;
-        let (line, _) = split_line(reply.get(end..)?)?;
-        end += line.len() + 2;
-        let (kind, number) = line.split_first()?;
-        let length = || usize::try_from(annulet_resp::parse_integer(number)?.max(0)).ok();
-        match kind {
-            b'$' | b'=' if number != b"-1" => end = end.checked_add(length()? + 2)?,
-            b'*' | b'~' | b'>' => left = left.checked_add(length()?)?,
-            b'%' => left = left.checked_add(length()?.checked_mul(2)?)?,
-            _ => {}
-        }
-    }
-    reply.split_at_checked(end)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -195,15 +154,6 @@ mod tests {
         let mut out = BytesMut::new();
         merged.write(&mut Reply::new(&mut out, annulet_resp::Version::Resp2));
         assert_eq!(&out[..], b"*4\r\n_\r\n$2\r\n\r\n\r\n$0\r\n\r\n$-1\r\n");
-    }
-
-    #[test]
-    fn values_are_strings_again_and_empty_where_there_is_none() {
-        let mut merged = MergedReply::values(4);
-        merged
-            .add(&[0, 1, 2, 3], b"*4\r\n$3\r\na\r\n\r\n$-1\r\n_\r\n$0\r\n\r\n")
-            .expect("four values");
-        assert_eq!(merged.into_strings(), [&b"a\r\n"[..], b"", b"", b""]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use annulet_net::clock;
 use bytes::BytesMut;
 
+use super::split;
 use crate::exec::call::{NotRun, OwnedCall};
 use crate::peer::scripts;
 use crate::peer::wire::parse_request;
@@ -18,12 +19,15 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     tokio::task::spawn_local(async move {
         let mut outcome = run(&shared, &command).await;
         // No queue retries a script without keys.
-        while outcome.is_err() && command.slots.is_empty() {
+        while outcome.is_err_and(|it| it != NotRun::NeedsOtherSlots) && command.slots.is_empty() {
             outcome = run(&shared, &command).await;
         }
         // The time for which it has waited and run counts neither for it nor for those behind it.
         if outcome.is_ok() {
             return shared.release(&command, clock::boot_millis());
+        }
+        if outcome == Err(NotRun::NeedsOtherSlots) {
+            return split::spawn(&shared, command, clock::boot_millis());
         }
         shared.order().put_back(&command, clock::boot_millis());
         shared.wake.raise();

@@ -146,6 +146,7 @@ impl ConnectionState {
             }
             ForwardResult::Deferred => return,
             ForwardResult::Again => FrameOutcome::Again,
+            ForwardResult::NeedsOtherSlots => FrameOutcome::NeedsOtherSlots,
             ForwardResult::NotOwner | ForwardResult::Stalled(_) => {
                 // The change counter is read before the topology. A change between the two reads then causes one more
                 // attempt, and is never missed.

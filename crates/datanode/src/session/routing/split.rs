@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_commands::Run;
+use annulet_commands::{CommandTable, Flags, is_interactive};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write_request};
 use annulet_ring::Slot;
@@ -21,7 +21,7 @@ use bytes::BytesMut;
 use self::parts::{Interest, PartFailure, PartsState, SplitParts};
 pub(crate) use self::request::SplitRequest;
 use super::backpressure::{SendPermit, wait_for_window};
-use super::commit::{self, CommitCaller};
+use super::commit::{self, CommitCaller, interactive};
 use super::large_reply;
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
@@ -33,7 +33,7 @@ use crate::exec::wait_reason::WaitReason;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
 use crate::peer::wire::forward::ForwardRequest;
-use crate::peer::{PeerLink, PendingResponse, ResponseHandler, exchange};
+use crate::peer::{PeerLink, ResponseHandler};
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::frame::Route;
 use crate::session::connection::order::PendingCommand;
@@ -44,7 +44,6 @@ use crate::session::retry::Retry;
 use crate::state::clients::reply_room::{ReplyCharge, ReplyPlace, ReplyPriority, UNLIMITED_WINDOW};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
-use crate::util::encode;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
@@ -52,7 +51,7 @@ const PART_BYTES: usize = 1024;
 /// A read takes key locks after this many attempts in which a key has changed or was locked.
 const STAMPED_ATTEMPTS_MAX: usize = 2;
 
-/// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
+/// Starts a task that runs a command that uses keys of several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished. `progress_ms` is when they last made progress, or 0.
 pub(crate) fn spawn(
     shared: &Rc<ConnectionState>,
@@ -177,6 +176,36 @@ async fn run_request(
     target: ReplyTarget,
     mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
+    let SplitRequest { head: RequestHead { spec, db, .. }, args } = *split;
+    let outcome = match target.deduplicated_index().is_none()
+        && is_interactive(&CommandTable, spec, args, db)
+    {
+        true => Err(Error::NeedsOtherSlots),
+        false => run_in_parts(shared, split, report, retry, target, permit.take()).await,
+    };
+    if !matches!(outcome, Err(Error::NeedsOtherSlots)) {
+        return outcome;
+    }
+    // An owner that has returned a retry has shown that no earlier attempt has run.
+    target.index().map(|index| shared.take_in_doubt(index));
+    drop(permit);
+    let reply = Box::pin(interactive::run(shared, split, report, retry, &|| true)).await?;
+    if !spec.flags.contains(Flags::TRANSACTION_PARTS) {
+        return Ok(MergedReply::Whole(reply));
+    }
+    let mut merged = MergedReply::new(&spec.run, split.keys());
+    merged.add(&Vec::from_iter(0..split.keys()), &reply).map(|()| merged)
+}
+
+/// Runs a command by giving each owner its part.
+async fn run_in_parts(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    report: &RefCell<CallReport>,
+    retry: &mut Retry<'_>,
+    target: ReplyTarget,
+    mut permit: Option<SendPermit<'_>>,
+) -> Result<MergedReply, Error> {
     let caller = match target {
         ReplyTarget::Client { index, .. } => CommitCaller::Client(index),
         ReplyTarget::Step { reply_bytes_max } => CommitCaller::Barrier(reply_bytes_max),
@@ -247,7 +276,7 @@ async fn run_at_owners(
     let spec = split.head.spec;
     let keys = split.keys();
     let deduplicated = target.deduplicated_index();
-    let is_snapshot = split.is_client_read();
+    let is_snapshot = !spec.is_write();
     let parts = Rc::new(SplitParts::new(MergedReply::new(&spec.run, keys)));
     let _interest = Interest(&parts);
     let mut todo: Vec<usize> = (0..keys).collect();
@@ -416,23 +445,17 @@ fn send_parts(
     let mut request = BytesMut::with_capacity(PART_BYTES);
     let mut local = None;
     let mut forwarded = 0;
-    // Such a command has its keys in one slot, and further arguments besides them.
-    let is_whole = matches!(split.head.spec.run, Run::Keys(_));
     for (part, (owner, range)) in owners.iter().enumerate() {
         let keys = &todo[range.clone()];
         let wait_reason = match owner {
             SlotOwner::Missing => WaitReason::NoOwner,
             SlotOwner::Local => {
-                local =
-                    Some((part, if is_whole { split.args.to_owned() } else { split.part(keys) }));
+                local = Some((part, split.part(keys)));
                 continue;
             }
             SlotOwner::Remote(route) => {
                 request.clear();
-                match is_whole {
-                    true => write_request(&mut request, split.args.iter()),
-                    false => write_request(&mut request, split.part_args(keys)),
-                }
+                write_request(&mut request, split.part_args(keys));
                 let handler = Rc::clone(parts) as Rc<dyn ResponseHandler>;
                 let sent = route.owner.ask((handler, part), now_ms, deadline, |id, out| {
                     let budget_ms = deadline.saturating_sub(now_ms);
@@ -465,10 +488,7 @@ fn send_parts(
 }
 
 /// Runs a command on this node, on a background thread if it is slow.
-pub(crate) async fn run_local(
-    shared: &ConnectionState,
-    call: OwnedCall,
-) -> Result<Completion, NotRun> {
+async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Result<Completion, NotRun> {
     let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
     let node = &shared.node;
     let head = call.head;
@@ -482,23 +502,6 @@ pub(crate) async fn run_local(
         Err(NotRun::NeedsOffload) => fetch_and_offload(node, call, slots, || u64::MAX).await,
         Err(reason) => Err(reason),
     }
-}
-
-/// Forwards one command to the node that owns its slots. A write is not retried if its response is lost.
-pub(crate) fn send(
-    shared: &ConnectionState,
-    route: Route<Rc<PeerLink>>,
-    head: RequestHead,
-    deadline: u64,
-    args: Args<'_>,
-) -> PendingResponse {
-    let request = encode::request(args);
-    stats::add(&shared.node.stats.forwarded, 1);
-    exchange(&route.owner, deadline, !head.spec.is_write(), |id, out| {
-        let budget_ms = deadline.saturating_sub(clock::boot_millis());
-        ForwardRequest { id, budget_ms, ..single_command(shared, &route, head, &request, &[]) }
-            .encode(out);
-    })
 }
 
 /// Returns a frame with one command, whose id and time budget the caller still has to set.

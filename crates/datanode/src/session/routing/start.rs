@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Flags, Mode, Run};
+use annulet_commands::{Flags, Mode};
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -36,11 +36,10 @@ pub(crate) fn run_or_queue(
     slots: &[Slot],
 ) {
     let Request { spec, args, db, version, .. } = *request;
-    if slots.len() > 1
-        && (!matches!(spec.run, Run::Split { .. }) || connection.shared.mode == Mode::Cluster)
-    {
-        return connection.reply_error(Some(spec), &Error::CrossSlot { db: db.number() });
+    if slots.len() > 1 && connection.shared.mode == Mode::Cluster {
+        return connection.reply_error(Some(spec), &Error::CrossSlot);
     }
+    let mut needs_other_slots = false;
     if !request.is_remote && !connection.shared.has_queued(slots) {
         let call = Call {
             spec,
@@ -61,14 +60,17 @@ pub(crate) fn run_or_queue(
             let may_overtake = spec.is_write()
                 && node.durability.replication.is_enabled()
                 && connection.shared.held_write().is_some_and(|held| slots != [held]);
-            if !may_overtake && run_behind_replies(connection, node, &call, request, slots).is_ok()
+            match (!may_overtake)
+                .then(|| run_behind_replies(connection, node, &call, request, slots))
             {
-                return;
+                Some(Ok(())) => return,
+                outcome => needs_other_slots = outcome == Some(Err(NotRun::NeedsOtherSlots)),
             }
         } else {
             let mut reply = connection.socket.reply(version);
             let start = reply.position();
-            if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
+            let outcome = &run::execute(node, &call, slots, &mut reply);
+            if let Ok(executed) = outcome {
                 let shared = &connection.shared;
                 return match shared.reply_state(executed) {
                     ReplyState::Ready(report) => {
@@ -80,6 +82,7 @@ pub(crate) fn run_or_queue(
                     }
                 };
             }
+            needs_other_slots = matches!(outcome, Err(NotRun::NeedsOtherSlots));
         }
     }
     if node.network.near_cache.bytes_max() > 0
@@ -88,7 +91,7 @@ pub(crate) fn run_or_queue(
     {
         return;
     }
-    queue(&connection.shared, slots, request);
+    queue(&connection.shared, slots, request, needs_other_slots);
 }
 
 /// Runs a command at once, and queues its reply behind earlier replies that are not ready.
@@ -170,7 +173,12 @@ fn hold_output(
 /// Queues a command that cannot run at once, and reserves the position of its reply. [`start_queued`] later runs the command or
 /// forwards it to another node.
 #[inline(never)]
-fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
+fn queue(
+    shared: &Rc<ConnectionState>,
+    slots: &[Slot],
+    request: &Request<'_>,
+    needs_other_slots: bool,
+) {
     let reply_index = shared.reserve_reply();
     let head = request.head();
     let routing = &shared.routing;
@@ -208,6 +216,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
         slots: slots.into(),
         request: bytes.into(),
         arrival_ms,
+        needs_other_slots: needs_other_slots.into(),
     };
     if needs_backlog {
         order.backlog.push(command);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Sleep;
 
 use super::Clients;
@@ -41,41 +41,11 @@ pub(crate) struct BufferAdmission {
     /// The queues of large requests: one for each owner, and a last one for the requests whose keys have several owners or none.
     by_owner: [Arc<Mutex<()>>; OWNER_QUEUES + 1],
     common: Arc<Mutex<()>>,
-    pub(crate) fetches: FetchAdmission,
 }
 
 impl Default for BufferAdmission {
     fn default() -> Self {
-        Self {
-            by_owner: std::array::from_fn(|_| Arc::default()),
-            common: Arc::default(),
-            fetches: FetchAdmission::default(),
-        }
-    }
-}
-
-/// The queue of the commands that fetch large values from other slots (decision 0090). Their limit may change, so each permit stands
-/// for a fixed share of it.
-#[derive(Debug)]
-pub(crate) struct FetchAdmission(Semaphore);
-
-impl Default for FetchAdmission {
-    fn default() -> Self {
-        Self(Semaphore::new(Self::SHARES))
-    }
-}
-
-impl FetchAdmission {
-    const SHARES: usize = 1 << 16;
-
-    /// Waits until `bytes` fit within `limit_bytes` together with the earlier reservations, and reserves them. Cancel safe.
-    pub(crate) async fn reserve(
-        &self,
-        bytes: usize,
-        limit_bytes: usize,
-    ) -> Option<SemaphorePermit<'_>> {
-        let shares = bytes.saturating_mul(Self::SHARES).div_ceil(limit_bytes.max(1));
-        self.0.acquire_many(shares.min(Self::SHARES) as u32).await.ok()
+        Self { by_owner: std::array::from_fn(|_| Arc::default()), common: Arc::default() }
     }
 }
 

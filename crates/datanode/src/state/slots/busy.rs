@@ -43,6 +43,8 @@ type OffloadQueue = Arc<tokio::sync::Mutex<u64>>;
 pub(crate) struct BusySlots {
     pub(crate) snapshot_threads: Arc<Semaphore>,
     pub(crate) checkout_threads: Arc<Semaphore>,
+    /// For slow interactive transactions. They wait for their steps, which may need the other threads.
+    pub(crate) coordinator_threads: Arc<Semaphore>,
     /// For blocking commands with large replies. Their slots are paused while they wait, so they do not queue behind scripts.
     pub(crate) unblock_threads: Arc<Semaphore>,
     /// Bytes by which running scripts and transactions have grown.
@@ -131,7 +133,7 @@ impl OffloadedCall {
     }
 
     /// After SCRIPT KILL, commands wait for the rollback instead of failing.
-    fn replies_busy(&self) -> bool {
+    pub(crate) fn replies_busy(&self) -> bool {
         self.replies_busy.load(Relaxed) && self.stop_reason().is_none()
     }
 
@@ -165,6 +167,7 @@ impl Default for BusySlots {
         Self {
             snapshot_threads: Arc::new(Semaphore::new(SNAPSHOT_THREADS_MAX)),
             checkout_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
+            coordinator_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
             unblock_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
             uncommitted_bytes: AtomicU64::new(0),
             defers_scripts: AtomicBool::new(false),

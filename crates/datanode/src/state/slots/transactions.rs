@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 
+use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::TransactionId;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 /// A slot becomes the preferred anchor from this heat on.
@@ -16,6 +18,17 @@ const HOT_MIN: u8 = 2;
 /// The number of signals among which the transactions that wait for keys are spread.
 const TURNS: u64 = 256;
 
+/// A workspace is dropped when its coordinator has shown no sign of life for this many milliseconds.
+pub(crate) const WORKSPACE_LEASE_MS: u64 = 1500;
+
+/// What the coordinator of a slow interactive transaction says about it, in order to keep its workspaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Renewal {
+    Running,
+    /// The transaction has a script that has exceeded `busy-reply-threshold`.
+    BusyScript,
+}
+
 /// The state of a node as a coordinator and as the owner of anchors, and its counters.
 pub(crate) struct Transactions {
     /// The number of this node's latest attempt.
@@ -23,6 +36,8 @@ pub(crate) struct Transactions {
     /// For each origin, the highest number of an attempt for which ASK has found no decision here. An origin is never removed,
     /// because its DECIDE may arrive at any later time. It takes 16 bytes for each process that has had such an attempt.
     denied: ArcSwap<BTreeMap<u64, u64>>,
+    /// The latest renewal of each slow attempt, and when it ends in milliseconds since boot.
+    renewals: Mutex<BTreeMap<TransactionId, (Renewal, u64)>>,
     /// For each slot, roughly how many recent attempts of this node have met a lock there. Concurrent updates may be lost.
     heat: Box<[AtomicU8]>,
     /// The signals on which AWAIT waits, by its arrival.
@@ -46,6 +61,7 @@ impl Default for Transactions {
         Self {
             last_number: AtomicU64::new(0),
             denied: ArcSwap::default(),
+            renewals: Mutex::default(),
             heat: Slot::all().map(|_| AtomicU8::new(0)).collect(),
             turns: (0..TURNS).map(|_| watch::Sender::new(0)).collect(),
             vote_delay_ms: AtomicU64::new(0),
@@ -81,6 +97,20 @@ impl Transactions {
     /// Returns whether an attempt was [denied](Self::deny).
     pub(crate) fn has_denied(&self, id: TransactionId) -> bool {
         self.denied.load().get(&id.origin) >= Some(&id.number)
+    }
+
+    /// Keeps the workspaces of an attempt for another lease.
+    pub(crate) fn renew(&self, id: TransactionId, renewal: Renewal) {
+        let now_ms = clock::boot_millis();
+        let mut renewals = self.renewals.lock();
+        renewals.retain(|_, (_, until_ms)| *until_ms > now_ms);
+        renewals.insert(id, (renewal, now_ms + WORKSPACE_LEASE_MS));
+    }
+
+    /// Returns the renewal of an attempt, unless it has ended.
+    pub(crate) fn renewal(&self, id: TransactionId) -> Option<Renewal> {
+        let (renewal, until_ms) = *self.renewals.lock().get(&id)?;
+        (until_ms > clock::boot_millis()).then_some(renewal)
     }
 
     /// Returns the signal that tells the transaction with this arrival to look at its keys again. Few others share it.

@@ -85,15 +85,6 @@ pub(crate) struct NestedCalls {
     pub(crate) monitored: Vec<MonitoredCall>,
     /// The keys that the scripts of a tracker have read.
     pub(crate) read_keys: ColdBox<ReadKeys>,
-    /// The first command that was refused because its database is sharded. The script may have caught that error.
-    pub(crate) refused: Option<RefusedCall>,
-}
-
-/// A command of a script or a transaction that was refused because its database is sharded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RefusedCall {
-    pub(crate) command: &'static str,
-    pub(crate) db: u8,
 }
 
 /// Keys that have to be tracked for a client.
@@ -195,10 +186,6 @@ impl NestedCalls {
         reply: &[u8],
     ) {
         let call = CallCount::new(spec, timing, reply);
-        if !call.error_code.is_empty() && self.refused.is_none() {
-            self.refused =
-                Error::sharded_database_in(reply).map(|db| RefusedCall { command: spec.name, db });
-        }
         if slow_log.wants(spec, call.timing) {
             self.slow.push_back(SlowCall::new(args, call.timing));
             if self.slow.len() > slow_log.len_max.load(Relaxed).min(SLOW_CALLS_MAX) {
@@ -269,7 +256,6 @@ impl CallReport {
             nested.counts.extend(part.counts);
             nested.slow.extend(part.slow);
             nested.denials.extend(part.denials);
-            nested.refused = nested.refused.or(part.refused);
             nested.monitored.extend(part.monitored);
             if let Some(part) = part.read_keys.take() {
                 let all = nested.read_keys.get_or_insert_default();
@@ -312,11 +298,6 @@ impl CallReport {
             put_word(out, b"+");
             put_numbers(out, &[it.is_in_script.into(), it.text.len() as u64]);
             out.put_slice(&it.text);
-        }
-        if let Some(refused) = self.nested.as_ref().and_then(|nested| nested.refused) {
-            put_word(out, b"#");
-            out.put_u8(refused.db);
-            put_word(out, refused.command.as_bytes());
         }
         if let Some(read) = self.nested.as_ref().and_then(|nested| nested.read_keys.as_ref()) {
             put_word(out, b"?");
@@ -375,11 +356,6 @@ impl CallReport {
                         read.keys.insert(bytes.split_off(..length)?.into());
                     }
                 }
-                b"#" => {
-                    let db = bytes.try_get_u8().ok()?;
-                    let spec = annulet_commands::find(word(bytes)?);
-                    nested.refused = spec.map(|spec| RefusedCall { command: spec.name, db });
-                }
                 b"!" => {
                     let reason = *DenialReason::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
                     nested.denials.push(Denial { reason, object: word(bytes)?.to_vec() });
@@ -416,7 +392,6 @@ mod tests {
         calls.add_denial(Denial { reason: DenialReason::Key, object: b"k".to_vec() });
         calls.monitored.extend(MonitoredCall::new(spec, args.as_args(), true));
         calls.read_keys.get_or_insert_default().add(b"k");
-        calls.refused = Some(RefusedCall { command: "object|encoding", db: 3 });
         assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
         let report = CallReport {
             timing,

@@ -126,7 +126,6 @@ fn load(node: &Node, command_rate: u64, is_reconnecting: bool) -> Load {
         health: *node.lifecycle.health.report.lock(),
         is_full: database_sizes::is_full(&node.memory, &databases),
         databases,
-        sharding_refusals: node.stats.sharding_refusals.recent(clock::boot_millis()),
         silent_anchor: node.slots.transactions.silent_anchor.lock().map(Slot::get),
         oom_errors: node.stats.refusals.recent("OOM", clock::boot_millis()),
         is_reconnecting,

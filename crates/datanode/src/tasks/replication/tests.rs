@@ -297,6 +297,7 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
         args: OwnedArgs::from_iter(["BLPOP", KEY, "0.001"]),
         since: (0, 0),
         has_waited: false,
+        only_reports: false,
         origin: None,
         dedup: None,
 

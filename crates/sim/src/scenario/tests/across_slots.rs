@@ -311,19 +311,6 @@ fn a_node_that_hangs_does_not_become_the_anchor_of_intents() {
 }
 
 #[test]
-fn a_script_in_a_transaction_uses_only_its_own_slot() {
-    let [node] = cluster::start();
-    let mut client = node.connect();
-    client.multi([
-        &["SET", "{b}", "1"][..],
-        &["EVAL", "return redis.call('INCR', '{b}count')", "1", "{a}"],
-    ]);
-    let reply = client.call("EXEC");
-    assert!(reply.to_string().contains("is sharded"), "{reply}");
-    node.call("GET {b}count").is(NIL);
-}
-
-#[test]
 fn sort_waits_for_a_locked_key_that_its_pattern_names() {
     let [entry, owner] = cluster::start();
     let list = &format!("{{{}}}", owner.key());

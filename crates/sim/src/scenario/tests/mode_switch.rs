@@ -569,13 +569,14 @@ fn a_blocked_command_that_times_out_in_the_old_mode_gets_its_element_in_the_new_
 }
 
 #[test]
-fn sharding_ends_a_blocked_command_whose_keys_are_then_in_several_slots() {
+fn a_blocked_command_goes_on_after_sharding_although_its_keys_are_then_in_several_slots() {
     let [a, b] = cluster::start();
     let mut blocked = client(a);
     blocked.send(["BLPOP", &a.key(), &b.key(), "0"]);
     wait_until("the client is blocked", || a.info("blocked_clients") == 1);
     NAMENODE.call("SHARD 15").is(0);
-    blocked.read().fails("CROSSSLOT");
+    client(b).call(["RPUSH", &b.key(), "job"]).is(1);
+    blocked.read().is([&*b.key(), "job"]);
 }
 
 #[test]

@@ -65,8 +65,7 @@ fn a_cluster_port_watches_keys_of_its_node_only() {
     let moved = format!("MOVED {slot} {}", there.address(Port::Cluster));
     client.call(["WATCH", &there.key()]).is(error(&moved));
     let crossing = client.call(["WATCH", &here.key(), &there.key()]);
-    crossing
-        .fails_with("CROSSSLOT Keys in request don't hash to the same slot. Database 0 is sharded");
+    crossing.fails("CROSSSLOT");
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn an_intent_changes_nothing_until_it_is_applied_and_then_counts_as_a_write() {
     let keyspace = Keyspace::new(1, |_| ());
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
-    let watcher = WatchToken { node: 1, number: 1, is_strict: false };
+    let watcher = WatchToken { node: 1, number: 1 };
     push(&mut entries, b"old");
     entries.watch(NOW, DB, KEY, watcher);
     prepare(&mut entries);
@@ -92,7 +92,7 @@ fn locks_conflict_by_key_and_by_mode() {
     prepare(&mut guard.entries());
     guard.entries().join_queue(1, 9, &[KeyLock::new(Some(OTHER), false)]);
     let rivals =
-        |key, is_exclusive| Vec::from_iter(guard.rivals(&[KeyLock::new(key, is_exclusive)]));
+        |key, is_exclusive| Vec::from_iter(guard.rivals(&[KeyLock::new(key, is_exclusive)], None));
     assert_eq!(rivals(Some(KEY), false), [(4, true)]);
     assert_eq!(rivals(Some(OTHER), false), []);
     assert_eq!(rivals(Some(OTHER), true), [(9, false)]);
@@ -138,7 +138,7 @@ fn a_recorded_intent_is_read_and_applied_by_another_keyspace() {
     assert_eq!(guard.entries().apply(&exported, NOW), Ok(3));
     assert!(!guard.has_ledger());
     assert_eq!(guard.entries().apply(&exported[..exported.len() - 11], NOW), Ok(1));
-    assert_eq!(guard.rivals(&[KeyLock::new(Some(KEY), false)]).count(), 1);
+    assert_eq!(guard.rivals(&[KeyLock::new(Some(KEY), false)], None).count(), 1);
     guard.entries().apply_intent(ID, NOW);
     assert_eq!(length(&mut guard.entries(), NOW), Some(1));
 }

@@ -25,7 +25,7 @@ impl<'a> SortOptions<'a> {
     /// Reads the arguments. STORE is an unknown option unless `may_store` is true.
     ///
     /// # Errors
-    /// Unknown options, and patterns whose keys may be in other slots than the key that is sorted.
+    /// Unknown options. Patterns whose keys may be in other slots interrupt a command whose own key is locked.
     pub(super) fn parse(cx: &Context<'_>, args: Args<'a>, may_store: bool) -> Result<Self, Error> {
         let mut sort = Self {
             by: None,
@@ -65,12 +65,12 @@ impl<'a> SortOptions<'a> {
                 }
                 (b"by", Some(pattern), _) => {
                     sort.by = Some(pattern);
-                    pattern::check_slot(cx, "BY", pattern)?;
+                    pattern::check_slot(cx, args.at(1), pattern)?;
                     sort.is_sorted &= pattern.contains(&b'*');
                     2
                 }
                 (b"get", Some(pattern), _) => {
-                    pattern::check_slot(cx, "GET", pattern)?;
+                    pattern::check_slot(cx, args.at(1), pattern)?;
                     sort.gets.push(pattern);
                     2
                 }

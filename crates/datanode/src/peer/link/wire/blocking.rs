@@ -26,6 +26,8 @@ pub(crate) struct BlockRequest<'a> {
     /// Whether this request continues a command that has already blocked, since a long wait takes several requests. If so, a key of
     /// the wrong type is not an error, and the command keeps blocking.
     pub(crate) has_waited: bool,
+    /// Whether the command takes no element, and gets an empty reply when there is one. Such a command has already blocked.
+    pub(crate) only_reports: bool,
     /// The command may block at the receiving node for this many milliseconds.
     pub(crate) budget_ms: u64,
     /// The version of the cluster topology that the forwarding node used to find the owner of the slot.
@@ -51,7 +53,13 @@ impl<'a> BlockRequest<'a> {
             decimal(version, if self.version == Version::Resp3 { 3 } else { 2 }),
             decimal(micros, self.since.0),
             decimal(random, self.since.1),
-            if self.has_waited { b"1" } else { b"0" },
+            if self.only_reports {
+                b"2"
+            } else if self.has_waited {
+                b"1"
+            } else {
+                b"0"
+            },
             decimal(budget, self.budget_ms),
             decimal(topology, self.topology),
             decimal(window, self.window_bytes.into()),
@@ -78,9 +86,10 @@ impl<'a> BlockRequest<'a> {
             since: (number(args.at(4))?, number(args.at(5))?),
             has_waited: match args.at(6) {
                 b"0" => false,
-                b"1" => true,
+                b"1" | b"2" => true,
                 _ => return None,
             },
+            only_reports: args.at(6) == b"2",
             budget_ms: number(args.at(7))?,
             topology: number(args.at(8))?,
             window_bytes: number(args.at(9))?,

@@ -197,6 +197,8 @@ pub(crate) enum ForwardResult<'a> {
     /// The command did not run. Too many commands were waiting at the receiving node, that node had no room for the reply, or the network
     /// delayed this command for too long.
     Overloaded,
+    /// The command did not run, because it uses keys outside its slot. The forwarding node has to run it as an interactive transaction.
+    NeedsOtherSlots,
     /// The command did not run, because the receiving node cannot parse this command or an earlier command of the same batch.
     Malformed,
 }
@@ -207,6 +209,7 @@ impl ForwardResult<'_> {
         match *self {
             Self::Stalled(stall) => WaitReason::StalledAtOwner(stall),
             Self::Overloaded => WaitReason::Overloaded,
+            Self::NeedsOtherSlots => WaitReason::NeedsOtherSlots,
             _ => WaitReason::Unavailable,
         }
     }
@@ -223,6 +226,7 @@ const NOT_OWNER: i32 = -1;
 const AGAIN: i32 = -2;
 const BAD: i32 = -3;
 const OVERLOADED_CODE: i32 = -4;
+const OTHER_SLOTS: i32 = -5;
 /// The base of the result codes for forwarded commands that timed out because their slot was unavailable. The code is this number
 /// minus the number of the reason (a [`Stall`]).
 const FIRST_STALL_CODE: i32 = -16;
@@ -291,6 +295,7 @@ impl ResultWriter {
             ForwardResult::Stalled(stall) => FIRST_STALL_CODE - stall as i32,
             ForwardResult::Again => AGAIN,
             ForwardResult::Overloaded => OVERLOADED_CODE,
+            ForwardResult::NeedsOtherSlots => OTHER_SLOTS,
             ForwardResult::Malformed => BAD,
         };
         self.set_cell(out, index, cell);
@@ -359,6 +364,7 @@ impl<'a> ForwardResponse<'a> {
                 .get(FIRST_STALL_CODE.abs_diff(cell) as usize)
                 .map_or(ForwardResult::Malformed, |stall| ForwardResult::Stalled(*stall)),
             OVERLOADED_CODE => ForwardResult::Overloaded,
+            OTHER_SLOTS => ForwardResult::NeedsOtherSlots,
             cell => {
                 let bytes = usize::try_from(cell & !HAS_REPORT)
                     .ok()

@@ -189,6 +189,7 @@ fn a_blocking_command_and_its_outcomes_read_as_they_were_written() {
         version: Version::Resp3,
         since: (4, 5),
         has_waited: true,
+        only_reports: false,
         budget_ms: 6,
         topology: 7,
         window_bytes: 8,

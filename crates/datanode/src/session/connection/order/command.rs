@@ -1,5 +1,6 @@
 //! A command that cannot run at once, and the outcomes of the attempts to run it.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use annulet_ring::Slot;
@@ -20,6 +21,8 @@ pub(crate) struct PendingCommand {
     pub(crate) request: Vec<u8>,
     /// When the command arrived, in milliseconds since this machine booted.
     pub(crate) arrival_ms: u64,
+    /// Whether an attempt has shown that the command uses keys outside its slots.
+    pub(crate) needs_other_slots: Cell<bool>,
 }
 
 impl PendingCommand {
@@ -34,8 +37,8 @@ impl PendingCommand {
 pub(crate) enum AttemptOutcome<O> {
     /// The command has been answered, and is removed from the queue of its slot.
     Settled,
-    /// The command is slow. It has to be started with [`Executor::start`], which runs it on a background thread.
-    NeedsOffload,
+    /// The command is slow, or uses other slots. It has to be started with [`Executor::start`].
+    NeedsTask,
     /// The command cannot run now for this reason, and is tried again later.
     Stalled(WaitReason),
     /// Another node owns the slot, so the command has to be forwarded. The value names that node.
@@ -67,6 +70,8 @@ pub(crate) enum FrameOutcome {
     Answered,
     /// The command did not run, and can be tried again at once.
     Again,
+    /// The command did not run, because it uses keys outside its slot.
+    NeedsOtherSlots,
     /// The command did not run for this reason, and is tried again later.
     Stalled(WaitReason),
 }

@@ -73,7 +73,14 @@ impl Connection {
         }
         let request = request.as_bytes().to_vec();
         let slots = slots(numbers);
-        let command = PendingCommand { reply_index, head, slots, request, arrival_ms: 10 };
+        let command = PendingCommand {
+            needs_other_slots: false.into(),
+            reply_index,
+            head,
+            slots,
+            request,
+            arrival_ms: 10,
+        };
         assert!(self.order.wait(command).is_none(), "it waits for an earlier command");
         reply_index
     }

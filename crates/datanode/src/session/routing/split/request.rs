@@ -1,7 +1,6 @@
 //! A request with several keys, and the smaller requests into which it can be split.
 
 use annulet_commands::Keys;
-use annulet_commands::{READ_PARTS, TABLE, number};
 use annulet_resp::{Args, OwnedArgs};
 use annulet_ring::Slot;
 
@@ -27,14 +26,6 @@ impl SplitRequest<'_> {
             Some(at) if step == 1 => self.args.at(first + keys[at]),
             Some(at) => self.args.at(first + keys[at / step] * step + at % step),
         })
-    }
-
-    /// Returns whether the request is a client's read, such as MGET or a MULTI of reads. The internal reads of a command such as
-    /// SUNION are not.
-    pub(super) fn is_client_read(&self) -> bool {
-        let spec = self.head.spec;
-        std::ptr::eq(spec, &READ_PARTS)
-            || !spec.is_write() && std::ptr::eq(spec, TABLE[number(spec)])
     }
 
     /// Returns the number of keys in the request.
@@ -63,7 +54,6 @@ impl SplitRequest<'_> {
 const fn key_layout(keys: Keys) -> (usize, usize) {
     match keys {
         Keys::Every { first, step } => (first as usize, step as usize),
-        Keys::Counted(count) => (count as usize + 1, 1),
         // Only commands with keys at equal distances are split.
         _ => (1, 1),
     }

@@ -332,7 +332,14 @@ impl Model {
 
     fn wait(&mut self, number: usize, reply_index: ReplyIndex, head: RequestHead, slots: Slots) {
         let request = number.to_le_bytes().to_vec();
-        let command = PendingCommand { reply_index, head, slots, request, arrival_ms: 0 };
+        let command = PendingCommand {
+            needs_other_slots: false.into(),
+            reply_index,
+            head,
+            slots,
+            request,
+            arrival_ms: 0,
+        };
         let started = self.order(self.world.commands[number].connection).wait(command);
         self.world.started.extend(started);
     }

@@ -11,13 +11,12 @@ use annulet_net::clock;
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
-use crate::exec::call::NotRun;
+use crate::exec::call::{NotRun, OwnedCall};
 use crate::exec::scan::scan_local;
 use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
 use crate::peer::requests::{AskError, Scan};
 use crate::session::barrier;
-use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::Retry;
@@ -25,13 +24,13 @@ use crate::session::retry::Retry;
 /// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
-        let page = run(shared, command).await?;
+        let page = run(shared, &OwnedCall::new(command.head, command.args.clone())).await?;
         page.write(command.head.db, &mut Reply::new(out, command.head.version));
         Ok(())
     });
 }
 
-async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanPage, Error> {
+pub(super) async fn run(shared: &ConnectionState, command: &OwnedCall) -> Result<ScanPage, Error> {
     let scan = ScanArgs::parse(command.args.as_args())?;
     let start = scan.cursor.map(|cursor| cursor.resume_in(command.head.db));
     let mut scanned = ScanPage::at(start);
@@ -65,7 +64,7 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
 /// has not advanced, the returned value says why. Otherwise that value has no meaning.
 async fn scan_at_owner(
     shared: &ConnectionState,
-    command: &BarrierCommand,
+    command: &OwnedCall,
     scan: &ScanArgs<'_>,
     last: Slot,
     scanned: &mut ScanPage,
@@ -104,7 +103,7 @@ async fn scan_at_owner(
 /// missed, it also scans slots that have left this node within the last hour, on their new nodes.
 async fn scan_for_cluster_client(
     shared: &ConnectionState,
-    command: &BarrierCommand,
+    command: &OwnedCall,
     scan: &ScanArgs<'_>,
     last: Slot,
     scanned: &mut ScanPage,

@@ -9,7 +9,7 @@ use annulet_ring::SlotSet;
 use bytes::BytesMut;
 
 use super::cluster_flush::slots_to_flush;
-use crate::exec::call::{RequestHead, outcome_unknown};
+use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown};
 use crate::exec::gather::gather_local;
 use crate::exec::wait_reason::WaitReason;
 use crate::peer::requests::{AskError, Gather, GatherPart, OwnerRequests};
@@ -39,7 +39,7 @@ struct GatherProgress {
 /// Starts a task that runs a command such as DBSIZE or KEYS on all slots. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
-        let gather = run(shared, command).await?;
+        let gather = run(shared, &OwnedCall::new(command.head, command.args.clone())).await?;
         match command.head.spec.run {
             Run::Slots { finish: Some(finish), .. } => {
                 let reply = &mut Reply::new(out, command.head.version);
@@ -70,7 +70,10 @@ async fn list(
     }
 }
 
-async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<PartialResult, Error> {
+pub(super) async fn run(
+    shared: &ConnectionState,
+    command: &OwnedCall,
+) -> Result<PartialResult, Error> {
     if let Run::Slots { check, .. } = command.head.spec.run {
         check(command.args.as_args())?;
     }
@@ -127,7 +130,7 @@ fn slots_of(head: &RequestHead) -> SlotSet {
 /// slots from that set. Returns false if a slot has no owner, or its owner could not be reached.
 async fn round(
     shared: &ConnectionState,
-    command: &BarrierCommand,
+    command: &OwnedCall,
     rounds: &mut GatherProgress,
 ) -> Result<bool, Error> {
     let request_for = |slots, topology| Gather {
@@ -180,7 +183,7 @@ fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) ->
 /// that were temporarily unavailable, for example in the last step of a migration.
 async fn gather(
     shared: &ConnectionState,
-    command: &BarrierCommand,
+    command: &OwnedCall,
     slots: &SlotSet,
     rounds: &mut GatherProgress,
 ) -> Result<SlotSet, Error> {
@@ -190,7 +193,9 @@ async fn gather(
     let bytes_max = rounds.key_list_bytes_max;
     let mut take = |part: crate::exec::gather::PartialGather| {
         rounds.total.absorb(part.gather);
-        shared.set_barrier_bytes(rounds.total.items_bytes());
+        if shared.barrier.is_running.get() {
+            shared.set_barrier_bytes(rounds.total.items_bytes());
+        }
         rounds.todo.difference_with(&part.done);
         closed.union_with(&part.closed);
         rounds.stall = part.stall.or(rounds.stall);

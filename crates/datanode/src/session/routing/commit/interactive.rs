@@ -1,0 +1,339 @@
+//! Coordinates an *interactive transaction*, whose later commands depend on the replies to earlier ones (R39).
+//!
+//! That is a script, or a command such as RENAME with keys in several slots, or a MULTI that has one of those. Its
+//! [commands](crate::exec::interactive) run on this node, and each of their calls is an EXECUTE. The workspaces are then committed like the
+//! parts of any other transaction. After an obstacle the attempt releases its locks, and the commands run again from the start.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::view::View;
+use annulet_commands::{
+    COMMIT_STEP, CallMode, CommandTable, Flags, Group, OwnerAnswer, OwnerRequest, READ_PARTS, Run,
+    abort_reason, no_script, resolve, scripts_named_by,
+};
+use annulet_net::clock;
+use annulet_resp::{Error, OwnedArgs, Reply};
+use annulet_ring::Slot;
+use annulet_store::CommitAttempt;
+use bytes::BytesMut;
+
+use super::attempt::release;
+use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction};
+use crate::exec::call::{OwnedCall, RequestHead};
+use crate::exec::interactive::{self, InteractiveResult, InteractiveRun, Suspension};
+use crate::exec::step::Step;
+use crate::peer::requests::RenewWorkspaces;
+use crate::peer::scripts;
+use crate::session::connection::state::ConnectionState;
+use crate::session::retry::Retry;
+use crate::session::routing::split::SplitRequest;
+use crate::session::routing::{scan, scatter_gather};
+use crate::state::slots::busy::OffloadedCall;
+use crate::state::slots::transactions::{Renewal, WORKSPACE_LEASE_MS};
+use crate::state::stats::{self, CallReport};
+use crate::util::time_slice::TimeSlice;
+
+/// A transaction counts as slow if an owner has a longer reply for it, in bytes.
+const FAST_REPLY_BYTES_MAX: u64 = 1024 * 1024;
+
+/// How often an attempt renews its workspaces.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(WORKSPACE_LEASE_MS / 5);
+
+/// The attempts of one interactive transaction.
+struct Coordinator<'a, 'r> {
+    transaction: Transaction<'a, 'r>,
+    call: Arc<OwnedCall>,
+    /// Whether the commands need a thread of their own.
+    is_slow: bool,
+    /// The slots in which the transaction may have a place in the queue, or a workspace that is not needed.
+    leftovers: BTreeSet<Slot>,
+    /// The slots in which the current attempt has a workspace, each with whether it has written there.
+    workspaces: BTreeMap<Slot, bool>,
+}
+
+/// Runs a request as an interactive transaction, and returns its reply. The statistics of its last attempt are stored in `report`. The
+/// transaction commits only if `is_wanted` holds at that moment.
+///
+/// This future must not be dropped, because its keys would stay locked for seconds.
+///
+/// # Errors
+/// `-INDETERMINATE` if the transaction may have committed. After any other error it has had no effect.
+pub(crate) async fn run(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    report: &RefCell<CallReport>,
+    retry: &mut Retry<'_>,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<BytesMut, Error> {
+    let SplitRequest { head, args } = *split;
+    let named = scripts_named_by(&CommandTable, head.spec, args);
+    let is_evalsha = !named.is_empty() && head.spec.group == Group::Scripting;
+    // Held until the end, so that the cache does not evict them.
+    let scripts = scripts::fetch(&shared.node, named).await;
+    if is_evalsha && scripts.is_empty() {
+        return Err(no_script());
+    }
+    let call =
+        OwnedCall { tracker_id: shared.tracker_id.get(), ..OwnedCall::new(head, args.to_owned()) };
+    let mut coordinator = Coordinator {
+        transaction: Transaction::new(shared, retry, CommitCaller::Barrier(FAST_REPLY_BYTES_MAX)),
+        call: Arc::new(call),
+        is_slow: false,
+        leftovers: BTreeSet::new(),
+        workspaces: BTreeMap::new(),
+    };
+    let state = &shared.node.slots.transactions;
+    let outcome = loop {
+        match coordinator.attempt(report, is_wanted).await.transpose() {
+            Some(outcome) => break outcome,
+            None => stats::add(&state.restarts, 1),
+        }
+    };
+    stats::add(&state.commits, outcome.is_ok().into());
+    match head.spec.flags.contains(Flags::TRANSACTION_PARTS) {
+        true => outcome,
+        false => outcome.map_err(abort_reason),
+    }
+}
+
+impl Coordinator<'_, '_> {
+    /// Makes one attempt. Returns `None` when the next one may begin.
+    async fn attempt(
+        &mut self,
+        report: &RefCell<CallReport>,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Option<BytesMut>, Error> {
+        let shared = self.transaction.shared;
+        let mut progress_ms = clock::boot_millis();
+        let permit = interactive::admit(&shared.node, &shared.worker, self.is_slow).await;
+        let offloaded = self.is_slow.then(|| Arc::new(OffloadedCall::new(Some(self.call.head.db))));
+        let commands = InteractiveRun::new(
+            (&shared.node, &shared.worker),
+            &self.call,
+            offloaded.clone(),
+            permit,
+        )?;
+        let attempt = &self.transaction.begin();
+        let work = async {
+            let mut commands = Some(commands);
+            let mut answer = None;
+            let mut written_bytes = 0;
+            let mut time_slice = TimeSlice::new();
+            let result = loop {
+                let Some(running) = &mut commands else {
+                    unreachable!("only an obstacle ends the commands")
+                };
+                let suspension = running.resume(answer.take()).await;
+                // Only the time that the transaction spends waiting counts towards its timeout.
+                self.transaction.retry.postpone(clock::boot_millis() - progress_ms);
+                let request = match suspension {
+                    Suspension::Yield(request) => request,
+                    Suspension::Return(result) => break result,
+                };
+                written_bytes += request.args.as_args().iter().map(<[u8]>::len).sum::<usize>();
+                self.transaction.allow_for(written_bytes);
+                progress_ms = clock::boot_millis();
+                answer = match request.mode {
+                    None => Some(read_all_slots(shared, request).await),
+                    Some(mode) => self.execute(attempt, (request, mode), &mut commands).await?,
+                };
+                if answer.is_none() {
+                    return Ok(None);
+                }
+                time_slice.step().await;
+            };
+            drop(commands);
+            self.commit(attempt, result, report, is_wanted).await
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = work => outcome,
+            never = renew(shared, &attempt.0, offloaded.as_deref()) => match never {},
+        };
+        if !matches!(outcome, Ok(None)) {
+            self.release(attempt.0);
+        }
+        outcome
+    }
+
+    /// Sends one EXECUTE to the owners, and returns the answer for the commands. After an obstacle it ends the `commands`, and returns `None`
+    /// when the next attempt may begin.
+    async fn execute(
+        &mut self,
+        (header, view): &(CommitAttempt, Arc<View>),
+        (OwnerRequest { db, version, args, .. }, mode): (OwnerRequest, CallMode),
+        commands: &mut Option<InteractiveRun<'_>>,
+    ) -> Result<Option<OwnerAnswer>, Error> {
+        let spec = if mode == CallMode::Read { &READ_PARTS } else { &EXEC };
+        let split = SplitRequest { head: RequestHead { spec, db, version }, args: args.as_args() };
+        let parts = &Parts::of(&split);
+        let Self { transaction, workspaces, .. } = self;
+        let mut attempt = transaction.plan(parts, (*header, Arc::clone(view)), 0);
+        let sender = transaction.sender;
+        let reply_bytes_max = transaction.reply_bytes_max;
+        let step = |keys: &[usize]| {
+            let known =
+                keys.iter().copied().filter(|key| workspaces.contains_key(&parts.slots[*key]));
+            Step::Execute {
+                attempt: *header,
+                reply_bytes_max,
+                workspaces: parts.slots_of(known),
+                mode,
+            }
+        };
+        let give_up = || {
+            *commands = None;
+            release(
+                sender,
+                *header,
+                Vec::from_iter(BTreeSet::from_iter(workspaces.keys().chain(&parts.slots).copied())),
+            );
+        };
+        let obstacle = match transaction.avoid_overdue(&attempt) {
+            None => transaction.vote(&mut attempt, step, give_up).await.err().map(|it| it.1),
+            overdue => overdue,
+        };
+        let Some(obstacle) = obstacle else {
+            for slot in &parts.slots {
+                *workspaces.entry(*slot).or_default() |= matches!(mode, CallMode::Write { .. });
+            }
+            return Ok(Some(Ok(attempt.merged.elements().map(<[u8]>::to_vec).collect())));
+        };
+        self.leftovers.extend(&parts.slots);
+        if let Obstacle::Final(outcome) = obstacle {
+            return Ok(Some(outcome.map(|_| Vec::new())));
+        }
+        *commands = None;
+        self.release(*header);
+        self.overcome(parts, obstacle).await.map(|()| None)
+    }
+
+    /// Commits the workspaces, unless the commands have been rolled back. Returns `None` when the next attempt may begin.
+    async fn commit(
+        &mut self,
+        (header, view): &(CommitAttempt, Arc<View>),
+        result: InteractiveResult,
+        report: &RefCell<CallReport>,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Option<BytesMut>, Error> {
+        let InteractiveResult { reply, messages, report: own_report } = result;
+        let reply = match reply {
+            Err(Error::NeedsOffload) => {
+                self.release(*header);
+                self.become_slow();
+                return Ok(None);
+            }
+            Ok(_) if !is_wanted() => return Err(Error::other("ERR the client has gone")),
+            Ok(reply) => reply,
+            Err(error) => {
+                report.replace(own_report);
+                return Err(error);
+            }
+        };
+        let mut slots: Vec<_> = std::mem::take(&mut self.workspaces).into_iter().collect();
+        slots.sort_by_key(|(_, is_written)| !is_written);
+        // The messages need an anchor, whose owner publishes them.
+        let written = slots.partition_point(|it| it.1).max(usize::from(!messages.is_empty()));
+        if written > 0 {
+            self.transaction.shared.writes.include_all_slots();
+        }
+        let args = OwnedArgs::from_iter([COMMIT_STEP.name.as_bytes(), &messages]);
+        let split = SplitRequest {
+            head: RequestHead { spec: &COMMIT_STEP, ..self.call.head },
+            args: args.as_args(),
+        };
+        let parts = &Parts { split: &split, slots: slots.into_iter().map(|it| it.0).collect() };
+        // A RELEASE could remove an intent that waits for its APPLY, or the decision.
+        parts.slots.iter().for_each(|slot| _ = self.leftovers.remove(slot));
+        let mut attempt = self.transaction.plan(parts, (*header, Arc::clone(view)), written);
+        match self.transaction.run_attempt(&mut attempt).await? {
+            None => {
+                report.replace(own_report);
+                Ok(Some(reply))
+            }
+            Some(obstacle) => self.overcome(parts, obstacle).await.map(|()| None),
+        }
+    }
+
+    /// Waits without any lock until the next attempt may get past an obstacle.
+    async fn overcome(&mut self, parts: &Parts<'_>, obstacle: Obstacle) -> Result<(), Error> {
+        match obstacle {
+            Obstacle::Final(outcome) => return outcome.map(drop),
+            Obstacle::Blocked(keys, reason) => {
+                self.leftovers.extend(
+                    keys.iter().map(|key| parts.slots[*key]).filter(|_| !parts.are_workspaces()),
+                );
+                let is_queued = reason.is_none();
+                self.transaction.wait_for(parts, keys, reason).await?;
+                // A queue that moves is progress. An owner that answers only AWAIT is none.
+                if !is_queued {
+                    return Ok(());
+                }
+            }
+            Obstacle::TooLarge(_) => self.become_slow(),
+            Obstacle::Adjusted => {}
+        }
+        self.transaction.retry.renew();
+        Ok(())
+    }
+
+    fn become_slow(&mut self) {
+        debug_assert!(!self.is_slow, "a slow transaction has no limit that it could meet");
+        (self.is_slow, self.transaction.reply_bytes_max) = (true, u64::MAX);
+    }
+
+    /// Removes the workspaces that no commit has taken, and the places of the transaction in the queues.
+    fn release(&mut self, header: CommitAttempt) {
+        self.leftovers.extend(std::mem::take(&mut self.workspaces).into_keys());
+        release(
+            self.transaction.sender,
+            header,
+            Vec::from_iter(std::mem::take(&mut self.leftovers)),
+        );
+    }
+}
+
+/// Tells all nodes at intervals that an attempt is running.
+async fn renew(
+    shared: &ConnectionState,
+    attempt: &CommitAttempt,
+    offloaded: Option<&OffloadedCall>,
+) -> Infallible {
+    let mut next = tokio::time::Instant::now();
+    loop {
+        next += RENEWAL_INTERVAL;
+        tokio::time::sleep_until(next).await;
+        let renewal = if offloaded.is_some_and(OffloadedCall::replies_busy) {
+            Renewal::BusyScript
+        } else {
+            Renewal::Running
+        };
+        shared.node.slots.transactions.renew(attempt.id, renewal);
+        let request =
+            RenewWorkspaces { origin: attempt.id.origin, number: attempt.id.number, renewal };
+        let _ =
+            tokio::time::timeout_at(next + RENEWAL_INTERVAL, shared.peers().broadcast(&request))
+                .await;
+    }
+}
+
+/// Runs a command such as SCAN or KEYS as it runs outside a transaction.
+async fn read_all_slots(shared: &ConnectionState, request: OwnerRequest) -> OwnerAnswer {
+    let OwnerRequest { db, version, args, .. } = request;
+    let spec = resolve(args.as_args())?;
+    let call = &OwnedCall::new(RequestHead { spec, db, version }, args);
+    let mut out = BytesMut::new();
+    let reply = &mut Reply::new(&mut out, version);
+    match spec.run {
+        Run::Slots { finish, .. } => {
+            let gathered = scatter_gather::run(shared, call).await?;
+            gathered.finish(finish, call.args.as_args(), reply);
+        }
+        _ => scan::run(shared, call).await?.write(db, reply),
+    }
+    Ok(vec![out.into()])
+}

@@ -1,0 +1,201 @@
+//! Scripts and commands such as RENAME and MOVE whose keys are on several nodes.
+//!
+//! Each call of such a transaction is one `FWD` to the owner of its key, and `*step` is APPLY.
+
+use annulet_cluster::mutant::{self, Mutant};
+
+use super::*;
+
+/// Increments its keys in their order.
+const INCREMENTS: &str =
+    "local all = {} for i, key in ipairs(ARGV) do all[i] = redis.call('INCR', key) end return all";
+
+fn increment(client: &mut Connection, keys: &[&String]) {
+    client.send(Vec::from_iter(
+        ["EVAL", INCREMENTS, "0"].into_iter().chain(keys.iter().map(|it| it.as_str())),
+    ));
+}
+
+/// Starts a script that increments two keys of other nodes, and holds its second call.
+fn hold_second_call(entry: Node, [first, second]: [Node; 2]) -> (Connection, HeldFrame) {
+    let mut client = entry.connect();
+    let trap = Trap::set(entry, second, "INCR");
+    increment(&mut client, &[&first.key(), &second.key()]);
+    (client, trap.wait())
+}
+
+#[test]
+fn a_reader_waits_for_the_rest_of_a_script() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
+    let (mut client, call) = hold_second_call(entry, [first, second]);
+    let mut reader = first.connect();
+    reader.send(["MGET", a, b]);
+    run_for(Duration::from_millis(20));
+    call.release();
+    client.read().is([1, 1]);
+    reader.read().is(["1", "1"]);
+}
+
+#[test]
+fn a_script_whose_node_dies_changes_nothing_and_frees_its_keys() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
+    let (_client, call) = hold_second_call(entry, [first, second]);
+    entry.kill();
+    call.cut();
+    first.call(["MGET", a, b]).is([NIL, NIL]);
+    first.call(["INCR", a]).is(1);
+}
+
+#[test]
+fn a_script_runs_again_if_an_owner_fails_over_between_its_calls() {
+    let [entry, first, second, _] = cluster::with().replicas(1).start();
+    let [a, b] = &[first, second].map(Node::key);
+    let (mut client, call) = hold_second_call(entry, [first, second]);
+    first.kill();
+    call.release();
+    client.read().is([1, 1]);
+    entry.call(["MGET", a, b]).is(["1", "1"]);
+}
+
+#[test]
+fn a_script_runs_again_if_a_slot_migrates_between_its_calls() {
+    let [entry, first, second] = cluster::with().setting("forward_timeout_ms", "20000").start();
+    let [a, b] = &[first, second].map(Node::key);
+    let (mut client, call) = hold_second_call(entry, [first, second]);
+    first.begin_drain();
+    wait_until("the slot has migrated", || cluster::owner(a) != first);
+    call.release();
+    client.read().is([1, 1]);
+    entry.call(["MGET", a, b]).is(["1", "1"]);
+}
+
+/// Stops the node of a script until its first workspace has expired. Returns the values of both keys.
+fn counts_after_a_lost_workspace() -> Reply {
+    let [entry, owner] = cluster::with().setting("forward_timeout_ms", "20000").start();
+    let [a, b] = &[owner, entry].map(Node::key);
+    let mut client = entry.connect();
+    let trap = Trap::set(owner, entry, "RES");
+    increment(&mut client, &[a, b]);
+    let answer = trap.wait();
+    // The script has its answer, but its node renews no lease.
+    entry.pause();
+    answer.release();
+    owner.call(["GET", a]).is(NIL);
+    entry.resume();
+    client.read().is([1, 1]);
+    entry.call(["MGET", a, b])
+}
+
+#[test]
+fn a_script_runs_again_if_its_workspace_has_expired() {
+    counts_after_a_lost_workspace().is(["1", "1"]);
+}
+
+#[test]
+fn a_script_is_torn_in_the_mutant_that_ignores_a_lost_workspace() {
+    mutant::choose(Some(Mutant::M104));
+    counts_after_a_lost_workspace().is([NIL, "1".into()]);
+}
+
+#[test]
+fn a_script_that_runs_again_publishes_once() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
+    let mut subscriber = second.connect();
+    subscriber.call("SUBSCRIBE news").succeeds();
+    let script = "redis.call('INCR', ARGV[1]) redis.call('PUBLISH', 'news', 'script') return redis.call('INCR', ARGV[2])";
+    let mut clients = [entry, first, second].map(Node::connect);
+    for _ in 0..20 {
+        for (client, [x, y]) in clients.iter_mut().zip([[a, b], [b, a], [a, b]]) {
+            client.send(["EVAL", script, "0", x, y]);
+        }
+        clients.iter_mut().for_each(|client| client.read().succeeds());
+    }
+    assert!(cluster::total("annulet_transaction_restarts") > 0);
+    entry.call(["MGET", a, b]).is(["60", "60"]);
+    (0..60).for_each(|_| subscriber.read().item(2).is("script"));
+    entry.call("PUBLISH news end").succeeds();
+    subscriber.read().item(2).is("end");
+}
+
+#[test]
+fn a_script_that_fails_keeps_its_earlier_writes() {
+    let [entry, owner] = cluster::start();
+    let [a, b] = &[owner, entry].map(Node::key);
+    entry.call(["RPUSH", b, "element"]).is(1);
+    entry.call(["EVAL", INCREMENTS, "0", a, b]).fails("WRONGTYPE");
+    entry.call(["GET", a]).is("1");
+}
+
+#[test]
+fn a_script_in_a_transaction_uses_any_keys() {
+    let [entry, owner] = cluster::start();
+    let [a, b] = &[owner, entry].map(Node::key);
+    let mut client = entry.connect();
+    client.multi([&["SET", a, "1"][..], &["EVAL", INCREMENTS, "1", b, a, b]]);
+    client.call("EXEC").is([ok(), [2, 1].into()]);
+}
+
+#[test]
+fn a_script_across_nodes_survives_a_loss_of_power() {
+    let nodes: [Node; 2] = cluster::with().data_dirs().setting("appendfsync", "always").start();
+    let [entry, owner] = nodes;
+    let [a, b] = &nodes.map(Node::key);
+    let mut client = entry.connect();
+    let trap = Trap::set(entry, owner, "*step");
+    increment(&mut client, &[a, b]);
+    let apply = trap.wait();
+    nodes.into_iter().for_each(Node::lose_power);
+    apply.cut();
+    nodes.into_iter().for_each(Node::start);
+    cluster::settle();
+    owner.call(["MGET", a, b]).is(["1", "1"]);
+}
+
+#[test]
+fn a_key_that_moves_is_in_one_database_whenever_a_node_fails() {
+    let nodes: [Node; 5] = cluster::with().replicas(1).start();
+    for (word, is_moved) in [("*move-to", false), ("*step", true)] {
+        let target = cluster::database_owner(UNSHARDED);
+        let source = nodes.into_iter().find(|it| *it != target && it.is_running()).unwrap();
+        let key = &source.key();
+        let mut client = source.connect();
+        client.call(["SET", key, "v"]).ok();
+        let trap = Trap::set(source, target, word);
+        client.send(format!("MOVE {key} {UNSHARDED}"));
+        let frame = trap.wait();
+        source.kill();
+        frame.cut();
+        let counts =
+            [SHARDED, UNSHARDED].map(|db| target.connect().select(db).call(["DEL", key]).integer());
+        assert_eq!(counts, [i64::from(!is_moved), i64::from(is_moved)]);
+        cluster::settle();
+    }
+}
+
+#[test]
+fn a_key_or_a_field_that_expires_during_a_move_causes_no_error() {
+    let [_, _, _] = cluster::start();
+    let [source, target] = [UNSHARDED, 2].map(cluster::database_owner);
+    let mut mover = source.connect().select(UNSHARDED);
+    for (key, write, remains) in [
+        ("string", "SET string v PX 50", 0),
+        ("emptied", "HSETEX emptied PX 50 FIELDS 1 f v", 0),
+        ("hash", "HSETEX hash PX 50 FIELDS 1 f v", 1),
+    ] {
+        if remains == 1 {
+            mover.call(["HSET", key, "stays", "v"]).is(1);
+        }
+        mover.call(write).succeeds();
+        let trap = Trap::set(source, target, "*move-to");
+        mover.send(["MOVE", key, "2"]);
+        let copy = trap.wait();
+        run_for(Duration::from_millis(200));
+        copy.release();
+        mover.read().succeeds();
+        mover.call(["EXISTS", key]).is(0);
+        target.connect().select(2).call(["EXISTS", key]).is(remains);
+    }
+}
