@@ -1,8 +1,8 @@
 // BullMQ: jobs with priorities and delays, flows, a scheduler, events; each job runs once.
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
-import { changing, check, fail, host, port, unshardedDb } from "./harness.mjs";
+import { changing, check, fail, host, port, queueDb } from "./harness.mjs";
 
-const connection = { host, port, db: unshardedDb };
+const connection = { host, port, db: queueDb };
 const ran = new Map();
 const ticks = [];
 

@@ -4,9 +4,9 @@ import sys
 
 import redis
 from celery import Celery, chain, chord
-from harness import HOST, PORT, UNSHARDED_DB, changing, check
+from harness import HOST, PORT, QUEUE_DB, changing, check
 
-URL = f"redis://{HOST}:{PORT}/{UNSHARDED_DB}"
+URL = f"redis://{HOST}:{PORT}/{QUEUE_DB}"
 PARTS = 8
 
 app = Celery("celery_app", broker=URL, backend=URL)

@@ -1,12 +1,12 @@
 """Django: its cache, and sessions in the cache."""
 import django
 from django.conf import settings
-from harness import CACHE_DB, HOST, PORT, changing, check, together
+from harness import HOST, PORT, changing, check, together
 
 settings.configure(
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF="__main__",
-    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"redis://{HOST}:{PORT}/{CACHE_DB}"}},
+    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"redis://{HOST}:{PORT}/0"}},
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
 )

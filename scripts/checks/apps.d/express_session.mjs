@@ -3,9 +3,9 @@ import { RedisStore } from "connect-redis";
 import express from "express";
 import session from "express-session";
 import { createClient } from "redis";
-import { cacheDb, changing, check, fail, host, port } from "./harness.mjs";
+import { changing, check, fail, host, port } from "./harness.mjs";
 
-const client = createClient({ url: `redis://${host}:${port}/${cacheDb}` });
+const client = createClient({ url: `redis://${host}:${port}/0` });
 client.on("error", (error) => fail(`an error reached node-redis: ${error.stack}`));
 await client.connect();
 

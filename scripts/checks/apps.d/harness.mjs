@@ -6,9 +6,8 @@ const folder = process.env.APP_FOLDER;
 export const host = "127.0.0.1";
 export const port = Number(process.env.CLIENT_PORT);
 export const cluster = Number(process.env.CLUSTER_PORT);
-// The database for caches and sessions may be sharded. The unsharded database is for queues, locks and transactions.
-export const cacheDb = Number(process.env.CACHE_DB);
-export const unshardedDb = Number(process.env.UNSHARDED_DB);
+// The database of queues, locks and transactions. Caches and sessions are always in database 0.
+export const queueDb = Number(process.env.QUEUE_DB);
 
 // Whether to go on working. The first call says that the application is at work: then a node joins, and another drains.
 export function changing() {

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 HOST = "127.0.0.1"
 PORT, CLUSTER = int(os.environ["CLIENT_PORT"]), int(os.environ["CLUSTER_PORT"])
-# The database for caches and sessions may be sharded. The unsharded database is for queues, locks and transactions.
-CACHE_DB, UNSHARDED_DB = int(os.environ["CACHE_DB"]), int(os.environ["UNSHARDED_DB"])
+# The database of queues, locks and transactions. Caches and sessions are always in database 0.
+QUEUE_DB = int(os.environ["QUEUE_DB"])
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 
 

@@ -1,6 +1,6 @@
 // ioredis, plain and Cluster: pipelines, MULTI, scripts, blocking pops, messages, streams.
 import Redis from "ioredis";
-import { cacheDb, changing, check, cluster, fail, host, port, unshardedDb } from "./harness.mjs";
+import { changing, check, cluster, fail, host, port, queueDb } from "./harness.mjs";
 
 const connections = [];
 function connect(client) {
@@ -10,14 +10,16 @@ function connect(client) {
 }
 
 async function cache(client, number) {
+  // Only the cluster client needs a hash tag.
+  const prefix = client.isCluster ? `{${number}}` : number;
   let rounds = 0;
   while (changing()) {
     rounds += 1;
-    const names = Array.from({ length: 10 }, (_, item) => `{${number}}:${item}`);
+    const names = Array.from({ length: 10 }, (_, item) => `${prefix}:${item}`);
     await client.mset(Object.fromEntries(names.map((name) => [name, rounds])));
     check((await client.mget(names)).every((value) => Number(value) === rounds), "what MGET reads");
     check((await client.incr(`count:${number}`)) === rounds, "a counter");
-    const piped = await client.pipeline().get(names[0]).hset(`{${number}}h`, "a", rounds).hget(`{${number}}h`, "a").exec();
+    const piped = await client.pipeline().get(names[0]).hset(`${prefix}h`, "a", rounds).hget(`${prefix}h`, "a").exec();
     check(piped.every(([error]) => !error) && Number(piped[2][1]) === rounds, `a pipeline: ${piped}`);
   }
   return rounds;
@@ -61,8 +63,8 @@ async function listen(publisher, subscriber) {
   return sent;
 }
 
-const one = () => connect(new Redis({ host, port, db: unshardedDb }));
-const [simple, smart] = [connect(new Redis({ host, port, db: cacheDb })), connect(new Redis.Cluster([{ host, port: cluster }]))];
+const one = () => connect(new Redis({ host, port, db: queueDb }));
+const [simple, smart] = [connect(new Redis({ host, port })), connect(new Redis.Cluster([{ host, port: cluster }]))];
 const users = [0, 1, 2, 3].map((number) => cache(number % 2 ? simple : smart, number));
 const done = await Promise.all([transfer(one()), queue(one(), one()), listen(one(), one()), ...users]);
 const [moved, pushed, sent, ...rounds] = done;

@@ -1,6 +1,6 @@
 // node-redis, plain and cluster: strings, hashes, MULTI, WATCH, blocking pops, messages.
 import { createClient, createCluster, WatchError } from "redis";
-import { cacheDb, changing, check, cluster, fail, host, port, unshardedDb } from "./harness.mjs";
+import { changing, check, cluster, fail, host, port, queueDb } from "./harness.mjs";
 
 const clients = [];
 async function connect(client) {
@@ -65,9 +65,9 @@ async function listen(publisher, subscriber) {
   return sent;
 }
 
-const simple = await to(cacheDb);
+const simple = await to(0);
 const smart = await connect(createCluster({ rootNodes: [{ url: `redis://${host}:${cluster}` }] }));
-const [accounts, producer, consumer, publisher, subscriber] = await Promise.all([1, 2, 3, 4, 5].map(() => to(unshardedDb)));
+const [accounts, producer, consumer, publisher, subscriber] = await Promise.all([1, 2, 3, 4, 5].map(() => to(queueDb)));
 const users = [0, 1, 2, 3].map((number) => cache(number % 2 ? simple : smart, number));
 const done = await Promise.all([transfer(accounts), queue(producer, consumer), listen(publisher, subscriber), ...users]);
 const [moved, pushed, sent, ...rounds] = done;

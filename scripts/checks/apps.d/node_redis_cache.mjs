@@ -1,6 +1,6 @@
 // The client-side cache of node-redis: it has no stale value once a write is acknowledged.
 import { createClient } from "redis";
-import { cacheDb, changing, check, host, port, unshardedDb } from "./harness.mjs";
+import { changing, check, host, port, queueDb } from "./harness.mjs";
 
 async function run(database) {
   // As in Redis, a write invalidates its key's name in all databases.
@@ -28,4 +28,4 @@ async function run(database) {
   return `${hitCount} hits, ${missCount} misses`;
 }
 
-console.log(`${(await Promise.all([...new Set([cacheDb, unshardedDb])].map(run))).join("; ")}; none stale`);
+console.log(`${(await Promise.all([...new Set([0, queueDb])].map(run))).join("; ")}; none stale`);

@@ -4,14 +4,14 @@ import time
 
 import redis
 import redis_lock
-from harness import HOST, PORT, UNSHARDED_DB, changing, check, together
+from harness import HOST, PORT, QUEUE_DB, changing, check, together
 
 THREADS = 4
 
 
 def work():
     """Counts under the lock; returns how often it had it."""
-    client, locks = redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB), 0
+    client, locks = redis.Redis(host=HOST, port=PORT, db=QUEUE_DB), 0
     while changing():
         with redis_lock.Lock(client, "till", expire=10):
             client.set("till", int(client.get("till") or 0) + 1)
@@ -21,7 +21,7 @@ def work():
 
 def hold():
     """Holds a lock for longer than it lives without being renewed."""
-    client = redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB)
+    client = redis.Redis(host=HOST, port=PORT, db=QUEUE_DB)
     with redis_lock.Lock(client, "long", expire=2, auto_renewal=True):
         while changing():
             check(not redis_lock.Lock(client, "long", expire=2).acquire(blocking=False), "a held lock was given away")
@@ -31,7 +31,7 @@ def hold():
 def main():
     logging.getLogger("redis_lock").setLevel(logging.ERROR)
     *locks, _ = together(*[(work,)] * THREADS, (hold,))
-    check(int(redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB).get("till")) == sum(locks), "the lock let two in")
+    check(int(redis.Redis(host=HOST, port=PORT, db=QUEUE_DB).get("till")) == sum(locks), "the lock let two in")
     print(f"{sum(locks)} locks, one held all the time")
 
 

@@ -1,9 +1,9 @@
 // rate-limiter-flexible with ioredis: of many requests at once exactly as many pass as the limit says.
 import Redis from "ioredis";
 import { RateLimiterRedis, RateLimiterRes } from "rate-limiter-flexible";
-import { changing, check, fail, host, port, unshardedDb } from "./harness.mjs";
+import { changing, check, fail, host, port, queueDb } from "./harness.mjs";
 
-const storeClient = new Redis({ host, port, db: unshardedDb });
+const storeClient = new Redis({ host, port, db: queueDb });
 storeClient.on("error", (error) => fail(`an error reached ioredis: ${error.stack}`));
 const POINTS = 7;
 const limiter = new RateLimiterRedis({ storeClient, keyPrefix: "login", points: POINTS, duration: 60 });

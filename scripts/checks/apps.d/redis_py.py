@@ -2,14 +2,14 @@
 import threading
 
 import redis
-from harness import CACHE_DB, HOST, PORT, UNSHARDED_DB, changing, check, together
+from harness import HOST, PORT, QUEUE_DB, changing, check, together
 
 ACCOUNTS = 10
 
 
 def cache(number):
     """What a web application does with a cache, on keys of its own; returns how many rounds it made."""
-    client, done = redis.Redis(host=HOST, port=PORT, db=CACHE_DB, decode_responses=True), 0
+    client, done = redis.Redis(host=HOST, port=PORT, decode_responses=True), 0
     while changing():
         done += 1
         names = [f"page:{number}:{item}" for item in range(20)]
@@ -25,7 +25,7 @@ def cache(number):
 
 def transfer():
     """Moves money between accounts, guarded by WATCH; returns how often."""
-    client, moved = redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB), 0
+    client, moved = redis.Redis(host=HOST, port=PORT, db=QUEUE_DB), 0
     accounts = [f"account:{number}" for number in range(ACCOUNTS)]
     client.mset(dict.fromkeys(accounts, 100))
     while changing():
@@ -45,7 +45,7 @@ def transfer():
 
 def locked():
     """Counts what only a lock protects; returns how often it had the lock."""
-    client, locks = redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB), 0
+    client, locks = redis.Redis(host=HOST, port=PORT, db=QUEUE_DB), 0
     while changing():
         with client.lock("lock", timeout=10):
             client.set("guarded", int(client.get("guarded") or 0) + 1)
@@ -55,7 +55,7 @@ def locked():
 
 def listen(subscribed):
     """Returns the numbers that came over a channel before -1."""
-    pubsub, heard = redis.Redis(host=HOST, port=PORT, db=CACHE_DB).pubsub(), []
+    pubsub, heard = redis.Redis(host=HOST, port=PORT).pubsub(), []
     pubsub.subscribe("news")
     for message in pubsub.listen():
         if message["type"] == "subscribe":
@@ -68,7 +68,7 @@ def listen(subscribed):
 
 def publish(subscribed):
     """Publishes numbers from 0 on; returns how many."""
-    client, sent = redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB), 0
+    client, sent = redis.Redis(host=HOST, port=PORT, db=QUEUE_DB), 0
     check(subscribed.wait(10), "nobody has subscribed")
     while changing():
         client.publish("news", sent)
@@ -82,7 +82,7 @@ def main():
     users = [(cache, number) for number in range(4)]
     work = together((transfer,), (locked,), (locked,), (listen, subscribed), (publish, subscribed), *users)
     moved, one, other, heard, sent, *rounds = work
-    check(int(redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB).get("guarded")) == one + other, "the lock let two in")
+    check(int(redis.Redis(host=HOST, port=PORT, db=QUEUE_DB).get("guarded")) == one + other, "the lock let two in")
     check(heard == list(range(sent)), f"{len(heard)} of {sent} messages arrived")
     print(f"{sum(rounds)} rounds, {moved} transactions, {one + other} locks, {sent} messages")
 

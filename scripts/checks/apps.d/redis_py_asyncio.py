@@ -2,7 +2,7 @@
 import asyncio
 
 import redis.asyncio as redis
-from harness import CACHE_DB, HOST, PORT, UNSHARDED_DB, changing, check
+from harness import HOST, PORT, QUEUE_DB, changing, check
 
 TASKS = 8
 CONSUMERS = 4
@@ -60,7 +60,7 @@ async def consume(client):
 
 
 async def main():
-    shared, plain = redis.Redis(host=HOST, port=PORT, db=UNSHARDED_DB), redis.Redis(host=HOST, port=PORT, db=CACHE_DB, protocol=3)
+    shared, plain = redis.Redis(host=HOST, port=PORT, db=QUEUE_DB), redis.Redis(host=HOST, port=PORT, protocol=3)
     await shared.set("stock", 1_000_000)
     consumers = asyncio.gather(*[consume(shared) for _ in range(CONSUMERS)])
     work = [cache(plain, number) for number in range(TASKS)]

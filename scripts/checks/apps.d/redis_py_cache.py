@@ -2,7 +2,7 @@
 import random
 
 import redis
-from harness import CACHE_DB, HOST, PORT, UNSHARDED_DB, changing, check
+from harness import HOST, PORT, QUEUE_DB, changing, check
 from redis.cache import CacheConfig
 
 KEYS = 200
@@ -30,7 +30,7 @@ def server_reads():
     return caches[0].writer.info("commandstats").get("cmdstat_get", {"calls": 0})["calls"]
 
 
-caches = [Cache(db) for db in {CACHE_DB, UNSHARDED_DB}]
+caches = [Cache(db) for db in {0, QUEUE_DB}]
 reads, before, rounds_left = 0, server_reads(), 100
 while rounds_left:
     for cache in caches:

@@ -1,9 +1,9 @@
 // Redlock with ioredis: a counter that only the lock protects, and a lock that is extended.
 import Redis from "ioredis";
 import Redlock from "redlock";
-import { changing, check, fail, host, port, unshardedDb } from "./harness.mjs";
+import { changing, check, fail, host, port, queueDb } from "./harness.mjs";
 
-const client = new Redis({ host, port, db: unshardedDb });
+const client = new Redis({ host, port, db: queueDb });
 client.on("error", (error) => fail(`an error reached ioredis: ${error.stack}`));
 const redlock = new Redlock([client], { retryCount: -1, retryDelay: 10, retryJitter: 10 });
 redlock.on("clientError", (error) => fail(`an error reached Redlock: ${error.stack}`));

@@ -5,10 +5,10 @@ import time
 from datetime import timedelta
 
 import redis
-from harness import HOST, PORT, UNSHARDED_DB, changing, check
+from harness import HOST, PORT, QUEUE_DB, changing, check
 from rq import Queue, get_current_job
 
-URL = f"redis://{HOST}:{PORT}/{UNSHARDED_DB}"
+URL = f"redis://{HOST}:{PORT}/{QUEUE_DB}"
 connection = redis.Redis.from_url(URL)
 # Workers are told of a job by its name.
 DOUBLE = "rq_app.double"

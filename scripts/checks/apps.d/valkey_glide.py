@@ -1,7 +1,7 @@
 """valkey-glide, its plain client: strings, hashes, batches, scripts, messages."""
 import asyncio
 
-from harness import CACHE_DB, HOST, PORT, UNSHARDED_DB, changing, check
+from harness import HOST, PORT, QUEUE_DB, changing, check
 from glide import Batch, GlideClient, GlideClientConfiguration, NodeAddress, Script
 
 
@@ -40,7 +40,7 @@ async def transfer(client):
 
 
 async def main():
-    plain, shared = await connect(CACHE_DB), await connect(UNSHARDED_DB)
+    plain, shared = await connect(0), await connect(QUEUE_DB)
     *rounds, moved = await asyncio.gather(*[cache(plain, number) for number in range(8)], transfer(shared))
     await plain.close()
     await shared.close()

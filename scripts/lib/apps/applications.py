@@ -22,16 +22,16 @@ class Application:
     def run(self, processes, cluster, timeout_s):
         """Changes the cluster as soon as the application is at work. Returns its last line, or raises `Failed`."""
         folder = processes.folder()
-        process = start(processes, self.path, folder, cluster.connect(), *self.arguments)
+        process = start(processes, self.path, folder, cluster.connect(self.name), *self.arguments)
         process.wait_for("begin to work", (folder / "working").exists, timeout_s)
         cluster.change()
         (folder / "changed").touch()
         return result(process, timeout_s)
 
 
-def environment(port, cluster_port=0, cache_db=0, unsharded_db=1):
-    """Returns the variables that tell an application its ports and databases. A port that it must not use is 0."""
-    return {"CLIENT_PORT": port, "CLUSTER_PORT": cluster_port, "CACHE_DB": cache_db, "UNSHARDED_DB": unsharded_db}
+def environment(port, cluster_port=0, queue_db=0):
+    """Returns the variables that tell an application its ports and the database of its queues. A port that it must not use is 0."""
+    return {"CLIENT_PORT": port, "CLUSTER_PORT": cluster_port, "QUEUE_DB": queue_db}
 
 
 def start(processes, path, folder, env, *arguments):

@@ -1,8 +1,6 @@
 """The soak test of all features together: job queues and a cache under random faults lose nothing, and resource use levels off."""
 import collections
 import contextlib
-import hashlib
-import random
 import shutil
 import threading
 import time
@@ -10,14 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 from .. import TARGET, Failed
 from ..resp import Connection
+from .cache import CacheLoad
 from .chaos_cluster import ChaosCluster
 from .deployments import NODES
 from .faults import Faults
 from .queues import ContinuousRun
 
 # With their replicas, the values take about twice the memory of the cluster.
-CACHE_KEYS, VALUE_BYTES, BATCH_KEYS = 12_000, 4096, 100
-CACHE_PAUSE_S = 0.02
+CACHE_BYTES = 48_000_000
 # How far the peak of the last third of a run may exceed that of the middle third.
 GROWTH_MAX, GROWTH_SLACK_MB = 1.15, 2
 # A shorter run is still warming up in its middle third.
@@ -25,60 +23,6 @@ LEVEL_MINUTES_MIN = 20
 # Fields of INFO that show replication, spilling, snapshots and restarts from disk.
 ACTIVITY_FIELDS = ("annulet_replica_slots", "spill_values", "spill_reads", "aof_rewrites", "rdb_last_load_keys_loaded")
 LOGS = TARGET / "chaos-logs"
-
-
-class CacheLoad(threading.Thread):
-    """Reads and overwrites more values than fit into memory, and compares each read with the last write."""
-
-    def __init__(self, cluster):
-        super().__init__(daemon=True)
-        self._client, self._versions = cluster.client("cache"), [0] * CACHE_KEYS
-        self._finished, self._error, self._slowest_s = threading.Event(), None, 0
-        self._batches = [range(first, first + BATCH_KEYS) for first in range(0, CACHE_KEYS, BATCH_KEYS)]
-        for keys in self._batches:
-            self._write(keys)
-        self.start()
-
-    def __str__(self):
-        return f"cache: {CACHE_KEYS} values are right after {sum(self._versions)} writes; slowest read and write {self._slowest_s:.1f} s"
-
-    def run(self):
-        try:
-            while not self._finished.wait(CACHE_PAUSE_S):
-                began, keys = time.monotonic(), [random.randrange(CACHE_KEYS)]
-                self._read(keys)
-                self._write(keys)
-                self._slowest_s = max(self._slowest_s, time.monotonic() - began)
-        except (Failed, OSError) as error:
-            self._error = error
-
-    def check(self):
-        """Raises `Failed` after an error or a wrong value."""
-        if self._error:
-            raise Failed(f"cache: {self._error}")
-
-    def finish(self):
-        """Stops the load. Raises `Failed` unless every key has its last value."""
-        self._finished.set()
-        self.join()
-        self.check()
-        for keys in self._batches:
-            self._read(keys)
-
-    def _value(self, key):
-        # Repeated bytes would be compressed instead of spilled.
-        name = b"%07d %07d " % (key, self._versions[key])
-        return name + hashlib.shake_128(name).digest(VALUE_BYTES - len(name))
-
-    def _write(self, keys):
-        for key in keys:
-            self._versions[key] += 1
-        self._client.pipeline([["SET", f"cache:{key}", self._value(key)] for key in keys])
-
-    def _read(self, keys):
-        for key, value in zip(keys, self._client.pipeline([["GET", f"cache:{key}"] for key in keys]), strict=True):
-            if value != self._value(key):
-                raise Failed(f"cache:{key} holds {value and value[:16]!r} instead of version {self._versions[key]}")
 
 
 class ResourceUse(threading.Thread):
@@ -130,10 +74,10 @@ def _disk(processes, pattern):
 
 
 def run(processes, annulet, queues, options):
-    """Runs the test with `minutes`, `seed` and `timeout` of the options, and keeps the logs of the servers. Raises `Failed`."""
+    """Runs the test with `minutes`, `seed`, `queue_db` and `timeout` of the options, and keeps the logs of the servers. Raises `Failed`."""
     logs = LOGS / str(options.seed)
     print(f"chaos: seed {options.seed}, {options.minutes:g} minutes; logs go to {logs} at the end", flush=True)
-    cluster = ChaosCluster(processes, annulet)
+    cluster = ChaosCluster(processes, annulet, options.queue_db)
     try:
         _soak(processes, cluster, queues, options)
     finally:
@@ -145,7 +89,9 @@ def run(processes, annulet, queues, options):
 
 def _soak(processes, cluster, queues, options):
     watch, faults = cluster.watch(), Faults(processes, cluster, options.seed)
-    loads = [CacheLoad(cluster), *(ContinuousRun(queue, processes, cluster, options.timeout) for queue in queues)]
+    cache = CacheLoad(cluster.client("cache"), CACHE_BYTES)
+    cache.start()
+    loads = [cache, *(ContinuousRun(queue, processes, cluster, options.timeout) for queue in queues)]
     resources, began, generation = ResourceUse(cluster), time.monotonic(), cluster.status()["generation"]
     seen = collections.Counter()
     for description in faults.inject(options.minutes * 60):

@@ -1,4 +1,5 @@
 """A cluster with every feature turned on: replicas, data directories, spilling, stand-by NameNodes on etcd, TLS and users."""
+import contextlib
 import json
 import secrets
 import shutil
@@ -9,7 +10,7 @@ from ..processes import free_port
 from ..resp import Connection
 from ..servers import CLUSTER_OFFSET, Cluster, create_certificates, free_node_ports, start_etcd
 from .applications import environment
-from .deployments import NODES, REPLICAS
+from .deployments import NODES, REPLICAS, database_owners, main_key_owner
 
 NAMENODES = 3
 # The directories are relative to the folder of each process. The limits are low, so that a light load spills and compacts.
@@ -22,11 +23,11 @@ USERS = {"admin": "allkeys allchannels +@all", "jobs": "allkeys allchannels +@al
 
 
 class ChaosCluster(Cluster):
-    """`etcd` and `namenodes` have their processes by address. Clients use the oldest DataNode; `databases` are those of the queues."""
+    """`etcd` and `namenodes` have their processes by address. Clients use the oldest DataNode."""
 
-    def __init__(self, processes, annulet):
+    def __init__(self, processes, annulet, queue_db):
         self._processes, self._annulet, self._cores, self._env = processes, annulet, None, {}
-        self._container_bytes = None
+        self._container_bytes, self._queue_db, self._queues = None, queue_db, []
         folder = processes.folder()
         create_certificates(folder)
         (folder / "secret").touch(0o600)
@@ -40,10 +41,14 @@ class ChaosCluster(Cluster):
                           for port in (free_port() for _ in range(NAMENODES))}
         self.address = ",".join(self.namenodes)
         self._datanode = [annulet, "datanode", *flags, "--namenode", self.address, *DATANODE_FLAGS]
-        self.processes, self.nodes, self.databases = [*self.etcd.values(), *self.namenodes.values()], {}, []
+        self.processes, self.nodes = [*self.etcd.values(), *self.namenodes.values()], {}
         for port in free_node_ports(NODES):
             self.start_node(port)
         self.settle()
+        if queue_db:
+            # The node that counts as the oldest never fails, so it must not be the one that has all queues.
+            owner = database_owners(self)[queue_db]
+            self.nodes[owner] = self.nodes.pop(owner)
         client = self.client()
         for user, rules in USERS.items():
             client.query("ACL", "SETUSER", user, "on", f">{self._passwords[user]}", *rules.split())
@@ -73,16 +78,17 @@ class ChaosCluster(Cluster):
             client.query("AUTH", user, self._passwords[user])
         return client
 
-    def connect(self):
-        """The environment of one queue, with a database of its own that is not on the node of its clients."""
-        self.databases.append(next(db for db, owner in self.owners().items() if owner != self.port and db not in self.databases))
-        return {**environment(self.port, self.port + CLUSTER_OFFSET, unsharded_db=self.databases[-1]),
-                "QUEUE_URL": f"rediss://jobs:{self._passwords['jobs']}@127.0.0.1:{self.port}/{self.databases[-1]}?ssl_cert_reqs=required",
+    def connect(self, name):
+        """The environment of one queue."""
+        self._queues.append(name)
+        return {**environment(self.port, self.port + CLUSTER_OFFSET, self._queue_db),
+                "QUEUE_URL": f"rediss://jobs:{self._passwords['jobs']}@127.0.0.1:{self.port}/{self._queue_db}?ssl_cert_reqs=required",
                 "SSL_CERT_FILE": self._ca, "NODE_EXTRA_CA_CERTS": self._ca}
 
     def owners(self):
-        """The client port of the owner of each unsharded database."""
-        return {row["db"]: int(row["node"].rpartition(":")[2]) for row in self.status()["databases"]}
+        """For each queue, the client port of the node that holds its waiting jobs."""
+        with contextlib.closing(self.client("watcher", self.port + CLUSTER_OFFSET)) as client:
+            return {name: main_key_owner(self, client, self._queue_db, name) for name in self._queues}
 
     def watch(self):
         """Starts `annulet watch`, which prints what `Client::watch` of the Rust client reports."""

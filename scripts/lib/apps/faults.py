@@ -91,7 +91,7 @@ class Faults:
         time.sleep(outage_s)
         if role == "DataNode":
             now = self._cluster.owners()
-            self.counts["failover of a queue"] += sum(owners.get(db) == name != now.get(db, name) for db in self._cluster.databases)
+            self.counts["failover of a queue"] += sum(owner == name and now[queue] not in (name, None) for queue, owner in owners.items())
         if action == "kill":
             group[name] = self._processes.restart(group[name])
         else:
@@ -105,7 +105,7 @@ class Faults:
         if action == "kill" or role == "DataNode":
             del names[0]
         if role == "DataNode":
-            preferred = [owner for db, owner in self._cluster.owners().items() if db in self._cluster.databases]
+            preferred = self._cluster.owners().values()
         elif role == "NameNode":
             preferred = self._cluster.status()["namenodes"][:1]
         else:

@@ -18,8 +18,9 @@ PAUSE_S = 2
 class BalancedCluster(Cluster):
     """A cluster behind HAProxy."""
 
-    def __init__(self, processes, annulet, nodes):
+    def __init__(self, processes, annulet, nodes, queue_db):
         super().__init__(processes, annulet, nodes=0)
+        self._queue_db = queue_db
         # The configuration has one address more than there are nodes, for the node that replaces another.
         self._addresses = free_node_ports(nodes + 1)
         base = self._addresses[0]
@@ -28,9 +29,9 @@ class BalancedCluster(Cluster):
         self._proxy_port = _start_haproxy(processes, lambda index, offset, check_offset:
                                           f"127.0.0.1:{base + index + offset} check port {base + index + check_offset}")
 
-    def connect(self):
+    def connect(self, _name):
         """The environment of an application that connects to HAProxy."""
-        return environment(self._proxy_port)
+        return environment(self._proxy_port, queue_db=self._queue_db)
 
     def change(self):
         """Replaces every node in turn: a new one starts, then the old one gets SIGTERM."""
@@ -50,13 +51,13 @@ class BalancedCluster(Cluster):
 class BalancedValkey(SingleValkey):
     """One Valkey behind HAProxy that closes its connections as often as a `BalancedCluster` replaces a node."""
 
-    def __init__(self, processes):
-        super().__init__(processes)
+    def __init__(self, processes, queue_db):
+        super().__init__(processes, queue_db)
         self._proxy_port = _start_haproxy(processes, lambda *_: f"127.0.0.1:{self._port}")
 
-    def connect(self):
+    def connect(self, _name):
         """The environment of an application that connects to HAProxy."""
-        return environment(self._proxy_port)
+        return environment(self._proxy_port, queue_db=self._queue_db)
 
     def change(self):
         """Closes all connections, once for each node of a cluster."""

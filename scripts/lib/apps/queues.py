@@ -44,7 +44,7 @@ class QueueRun:
 
     def __init__(self, queue, processes, cluster, timeout_s):
         self._queue, self._processes, self._cluster, self._timeout_s = queue, processes, cluster, timeout_s
-        self._folder, self._env = processes.folder(), cluster.connect()
+        self._folder, self._env = processes.folder(), cluster.connect(queue.name)
         self.started, self._workers, self._restarts = [], [], 0
         for name in ("accepted", "workers", "done"):
             (self._folder / name).touch()

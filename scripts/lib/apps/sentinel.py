@@ -16,8 +16,6 @@ from .sentinel_deployments import SentinelCluster, SentinelValkey
 CLIENTS = {"redis-py": ("redis_py_jobs.py", 4), "redis-py-asyncio": ("redis_py_asyncio_jobs.py", 4), "ioredis": ("node_jobs.mjs", 4),
            "ioredis-detector": ("node_jobs.mjs", 4), "node-redis": ("node_jobs.mjs", 4),
            "celery": ("celery_jobs.py", 1), "sidekiq": ("sidekiq_jobs.rb", 4)}
-# These need an unsharded database. The other clients also run on the sharded database 0.
-FRAMEWORKS = ("celery", "sidekiq")
 SECURE_CLIENTS = ("redis-py", "ioredis-detector", "node-redis")
 # A producer pauses after each job for this long per other application, so that together they leave the servers some processor time.
 PAUSE_S = 0.004
@@ -32,37 +30,33 @@ PRODUCER = WORKERS
 
 
 class SentinelQueue:
-    """A client with the master of a `database`. Only database 0 is sharded.
+    """A client that asks the Sentinels for its master.
 
     With `is_secure`, there are TLS, announced host names, and different passwords for the Sentinels and the master.
     """
 
     scenario = "sentinel"
 
-    def __init__(self, name, client, database=0, is_secure=False):
-        self.name, self.client, self.database, self.is_secure = name, client, database, is_secure
+    def __init__(self, name, client, is_secure=False):
+        self.name, self.client, self.is_secure = name, client, is_secure
         file, self.pops = CLIENTS[client]
         self.path = SOURCES / "sentinel" / file
-        self.summary = (f"a producer and two workers on database {database}"
-                        + (", with TLS, host names and passwords" if is_secure else ""))
+        self.summary = "a producer and two workers" + (", with TLS, host names and passwords" if is_secure else "")
 
 
 def found():
     """Every application by its name."""
-    libraries = [client for client in CLIENTS if client not in FRAMEWORKS]
-    queues = [*(SentinelQueue(client, client) for client in libraries),
-              *(SentinelQueue(client if client in FRAMEWORKS else f"{client}-db", client, database)
-                for database, client in enumerate(CLIENTS, 1)),
+    queues = [*(SentinelQueue(client, client) for client in CLIENTS),
               *(SentinelQueue(f"{client}-tls", client, is_secure=True) for client in SECURE_CLIENTS)]
     return {queue.name: queue for queue in queues}
 
 
 def run(processes, queues, options):
-    """Runs the applications with `annulet`, `valkey` and `timeout` of the options. Returns the names of those that failed."""
+    """Runs the applications with `annulet`, `valkey`, `queue_db` and `timeout` of the options. Returns the names of those that failed."""
     failed = []
     for is_secure in sorted({queue.is_secure for queue in queues}):
-        cluster = (SentinelValkey(processes, is_secure) if options.valkey
-                   else SentinelCluster(processes, programs.annulet(options.annulet), is_secure))
+        cluster = (SentinelValkey(processes, is_secure, options.queue_db) if options.valkey
+                   else SentinelCluster(processes, programs.annulet(options.annulet), is_secure, options.queue_db))
         chosen = [queue for queue in queues if queue.is_secure == is_secure]
         faults = Faults(cluster, [SentinelRun(queue, processes, cluster, options.timeout, PAUSE_S * (len(chosen) - 1)) for queue in chosen])
         failed += faults.inject()
@@ -140,8 +134,7 @@ class SentinelRun(QueueRun):
     def __init__(self, queue, processes, cluster, timeout_s, pause_s):
         super().__init__(queue, processes, cluster, timeout_s)
         self.name = queue.name
-        self._env |= {"NAME": queue.name, "CLIENT": queue.client, "POPS": queue.pops, "PAUSE_SECONDS": pause_s,
-                      "MASTER_NAME": cluster.master_name(queue.database), "DATABASE": queue.database}
+        self._env |= {"NAME": queue.name, "CLIENT": queue.client, "POPS": queue.pops, "PAUSE_SECONDS": pause_s}
         # The jobs that earlier faults have lost; how many the present fault may lose, and the highest number that these may have.
         self._lost, self._losses_max, self._last_job = set(), 0, 0
         self._all_losses_max, self._repeats_max = 0, 0

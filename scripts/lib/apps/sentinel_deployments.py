@@ -1,6 +1,6 @@
 """Servers with Sentinel addresses: a cluster of annulet, and Valkey with real Sentinels to compare.
 
-Both have `nodes` by port, `connect`, `master_name`, `drain`, `kill`, `wait_for_failover`, `restart` and `panics`.
+Both have `nodes` by port, `connect`, `drain`, `kill`, `wait_for_failover`, `restart` and `panics`.
 """
 import contextlib
 import secrets
@@ -35,9 +35,10 @@ class Access:
         files = {"tls-ca-cert-file": "ca.crt", "tls-cert-file": "node.crt", "tls-key-file": "node.key"}
         return {name: self.folder / file for name, file in files.items()}
 
-    def environment(self, sentinel_ports):
+    def environment(self, sentinel_ports, master_name, queue_db):
         """The variables of an application. The ports that other applications connect to are 0."""
-        env = {**environment(port=0), "SENTINEL_HOST": self.host, "SENTINEL_PORTS": ",".join(map(str, sentinel_ports))}
+        env = {**environment(port=0, queue_db=queue_db), "MASTER_NAME": master_name,
+               "SENTINEL_HOST": self.host, "SENTINEL_PORTS": ",".join(map(str, sentinel_ports))}
         if self.is_secure:
             env |= {"CA_FILE": self.folder / "ca.crt", "PASSWORD": self.password, "SENTINEL_PASSWORD": self.sentinel_password}
         return env
@@ -57,8 +58,8 @@ class Access:
 class SentinelCluster(Cluster):
     """A cluster with one replica, each of whose nodes has a Sentinel port."""
 
-    def __init__(self, processes, annulet, is_secure):
-        self._access = Access(processes, is_secure)
+    def __init__(self, processes, annulet, is_secure, queue_db):
+        self._access, self._queue_db = Access(processes, is_secure), queue_db
         self._security_flags, env, self._drains = [], {}, 0
         if is_secure:
             secret = self._access.folder / "secret"
@@ -82,7 +83,7 @@ class SentinelCluster(Cluster):
     def admin(self, *words):
         return super().admin(*words, *self._security_flags)
 
-    def connect(self):
+    def connect(self, _name):
         """The environment of an application. Raises `Failed` unless the Sentinels name the announced host and need their password."""
         for port in self._sentinels.values():
             host, _ = self._access.ask_sentinel(port, "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
@@ -93,11 +94,9 @@ class SentinelCluster(Cluster):
                 except Failed:
                     continue
                 raise Failed("a Sentinel answers without its password")
-        return self._access.environment(self._sentinels.values())
-
-    def master_name(self, database):
-        """The name of the master of a database. Only database 0 is sharded."""
-        return MASTER_NAME if database == 0 else f"{MASTER_NAME}-db{database}"
+        # This name stands for the owner of an unsharded database.
+        master_name = f"{MASTER_NAME}-db{self._queue_db}" if self._queue_db else MASTER_NAME
+        return self._access.environment(self._sentinels.values(), master_name, self._queue_db)
 
     def drain(self, port):
         """Drains a node, with `annulet drain` and with SIGTERM in turn, and waits for its exit."""
@@ -126,8 +125,8 @@ class SentinelCluster(Cluster):
 class SentinelValkey:
     """A Valkey with two replicas. Each of the three has a Sentinel beside it, which stops and starts with it, as on one machine."""
 
-    def __init__(self, processes, is_secure):
-        self._processes, self._access = processes, Access(processes, is_secure)
+    def __init__(self, processes, is_secure, queue_db):
+        self._processes, self._access, self._queue_db = processes, Access(processes, is_secure), queue_db
         self._valkey = programs.server("valkey")
         self._sentinel_ports = {free_port(): free_port() for _ in range(NODES)}
         master = next(iter(self._sentinel_ports))
@@ -135,12 +134,9 @@ class SentinelValkey:
         self._sentinels = {port: self._start_sentinel(port, master) for port in self._sentinel_ports}
         self._settle()
 
-    def connect(self):
+    def connect(self, _name):
         """The environment of an application."""
-        return self._access.environment(self._sentinel_ports.values())
-
-    def master_name(self, _database):
-        return MASTER_NAME
+        return self._access.environment(self._sentinel_ports.values(), MASTER_NAME, self._queue_db)
 
     def drain(self, port):
         """Sends SIGTERM, on which a master lets its replicas catch up before it exits, and waits for the failover.

@@ -1,20 +1,26 @@
 """Measures how many jobs per second the queues do on annulet, beside one Valkey in the same run."""
 import statistics
 
-from .. import Failed
+from .. import Failed, programs
+from ..resp import Connection
+from ..servers import Cluster, start_redis
 from . import applications
+from .deployments import NODES, database_owners
 
 PROGRAMS = {"bullmq": "bullmq_speed.mjs", "celery": "celery_speed.py"}
 ROUNDS = 3
 TIMEOUT_S = 120
 
 
-def measure(processes, names, valkey, cluster):
-    """Prints for each queue the medians of the jobs per second and of their ratio to Valkey, on annulet through two nodes."""
+def measure(processes, names, annulet):
+    """Prints for each queue the medians of the jobs per second and of their ratio to Valkey, in a sharded and an unsharded database."""
+    valkey, cluster = start_redis(processes, programs.server("valkey")), Cluster(processes, annulet, NODES)
+    owner = database_owners(cluster)[1]
     places = {
-        "Valkey": valkey.connect,
-        "the node that holds the database": lambda: cluster.connect(owner=True),
-        "another node": cluster.connect,
+        "Valkey": (valkey.port, 0),
+        f"database 0, with keys on {NODES} nodes": (cluster.port, 0),
+        "database 1, through the node that holds it": (owner, 1),
+        "database 1, through another node": (next(port for port in cluster.nodes if port != owner), 1),
     }
     for name in names or PROGRAMS:
         if name not in PROGRAMS:
@@ -22,8 +28,10 @@ def measure(processes, names, valkey, cluster):
         rates = {place: [] for place in places}
         # In turns, and compared within each round: the machine may become slower or faster meanwhile.
         for _ in range(ROUNDS):
-            for place, connect in places.items():
-                process = applications.start(processes, applications.SOURCES / "speed" / PROGRAMS[name], processes.folder(), connect())
+            for place, (port, db) in places.items():
+                Connection(port).query("FLUSHALL")
+                env = applications.environment(port, queue_db=db)
+                process = applications.start(processes, applications.SOURCES / "speed" / PROGRAMS[name], processes.folder(), env)
                 rates[place].append(float(applications.result(process, TIMEOUT_S)))
         for place in places:
             ratio = statistics.median(rate / valkey for rate, valkey in zip(rates[place], rates["Valkey"], strict=True))

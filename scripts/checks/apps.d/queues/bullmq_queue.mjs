@@ -2,10 +2,10 @@
 import fs from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";
-import { host, port, unshardedDb } from "./harness.mjs";
+import { host, port, queueDb } from "./harness.mjs";
 import { file, jobs, note } from "./ledger.mjs";
 
-const connection = process.env.QUEUE_URL ? { url: process.env.QUEUE_URL } : { host, port, db: unshardedDb };
+const connection = process.env.QUEUE_URL ? { url: process.env.QUEUE_URL } : { host, port, db: queueDb };
 
 async function work(job) {
   note("workers", process.pid);

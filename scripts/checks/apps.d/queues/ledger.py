@@ -7,9 +7,9 @@ import pathlib
 import time
 
 import redis
-from harness import HOST, PORT, UNSHARDED_DB, changing
+from harness import HOST, PORT, QUEUE_DB, changing
 
-URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{PORT}/{UNSHARDED_DB}")
+URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{PORT}/{QUEUE_DB}")
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 _JOB_BYTES = int(os.environ["JOB_BYTES"])
 JOB_SECONDS = float(os.environ.get("JOB_SECONDS", "0"))

@@ -7,7 +7,7 @@ const { CA_FILE, CLIENT, MASTER_NAME: name, PASSWORD: password, SENTINEL_HOST: h
 const sentinels = process.env.SENTINEL_PORTS.split(",").map((port) => ({ host, port: Number(port) }));
 // The key of the list of jobs, and the prefix of the other keys.
 const queue = process.env.NAME;
-const db = Number(process.env.DATABASE);
+const db = Number(process.env.QUEUE_DB);
 const tls = CA_FILE && { ca: fs.readFileSync(CA_FILE) };
 // Both libraries report each failed attempt to connect. A command that fails ends the program.
 const log = (error) => console.log(String(error));

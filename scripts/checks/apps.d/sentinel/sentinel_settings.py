@@ -2,7 +2,7 @@
 import os
 
 SENTINELS = [(os.environ["SENTINEL_HOST"], int(port)) for port in os.environ["SENTINEL_PORTS"].split(",")]
-MASTER_NAME, DATABASE = os.environ["MASTER_NAME"], int(os.environ["DATABASE"])
+MASTER_NAME, DATABASE = os.environ["MASTER_NAME"], int(os.environ["QUEUE_DB"])
 # The key of the list of jobs, and the prefix of the other keys.
 QUEUE = os.environ["NAME"]
 # How many jobs a worker waits for at the same time.

@@ -6,7 +6,7 @@ require "sidekiq"
 
 LINE_BYTES = 9
 REDIS = {
-  url: "redis://#{ENV.fetch("MASTER_NAME")}/#{ENV.fetch("DATABASE")}",
+  url: "redis://#{ENV.fetch("MASTER_NAME")}/#{ENV.fetch("QUEUE_DB")}",
   sentinels: ENV.fetch("SENTINEL_PORTS").split(",").map { |port| { host: ENV.fetch("SENTINEL_HOST"), port: Integer(port) } },
   # A worker that gives up on a slow pop loses that job. By default it gives up after 5 s.
   network_timeout: 30,

@@ -1,8 +1,8 @@
 // BullMQ: how many small jobs a second are queued and run.
 import { Queue, Worker } from "bullmq";
-import { host, port, unshardedDb } from "./harness.mjs";
+import { host, port, queueDb } from "./harness.mjs";
 
-const connection = { host, port, db: unshardedDb };
+const connection = { host, port, db: queueDb };
 const queue = new Queue("jobs", { connection });
 const [WARM_UP, JOBS, BULK] = [1000, 10000, 100];
 

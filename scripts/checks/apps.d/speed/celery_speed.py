@@ -4,9 +4,9 @@ import sys
 import time
 
 from celery import Celery, group
-from harness import HOST, PORT, UNSHARDED_DB
+from harness import HOST, PORT, QUEUE_DB
 
-URL = f"redis://{HOST}:{PORT}/{UNSHARDED_DB}"
+URL = f"redis://{HOST}:{PORT}/{QUEUE_DB}"
 WARM_UP, TASKS = 200, 2000
 
 app = Celery("celery_speed", broker=URL, backend=URL)
