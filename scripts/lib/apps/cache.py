@@ -65,6 +65,7 @@ class CacheLoad(threading.Thread):
         self._client.pipeline([["SET", f"cache:{key}", self._value(key), *self._expiry] for key in keys])
 
     def _read(self, keys: Sequence[int]) -> None:
-        for key, value in zip(keys, self._client.pipeline([["GET", f"cache:{key}"] for key in keys]), strict=True):
+        # Not GET, whose calls an application counts to see whether its client-side cache works.
+        for key, value in zip(keys, self._client.query("MGET", *(f"cache:{key}" for key in keys)), strict=True):
             if value != self._value(key):
                 raise Failed(f"cache:{key} holds {value and value[:16]!r} instead of version {self._versions[key]}")

@@ -19,7 +19,7 @@ DATANODE_FLAGS = ["--threads", 1, "--data-dir", "data", "--compaction-min-size",
 # By default etcd keeps 100,000 entries of its log in memory, and would level off only after hours.
 ETCD_FLAGS = ["--data-dir", "data", "--snapshot-count", 500]
 USERS = {"admin": "allkeys allchannels +@all", "jobs": "allkeys allchannels +@all -@dangerous +info",
-         "cache": "~cache:* +get +set", "watcher": "+cluster|slots"}
+         "cache": "~cache:* +get +mget +set", "watcher": "+cluster|slots"}
 
 
 class ChaosCluster(Cluster):

@@ -42,7 +42,8 @@ class SingleValkey:
     def __init__(self, processes, queue_db=0):
         self._queue_db = queue_db
         valkey = programs.server("valkey")
-        self._port = start_redis(processes, valkey).port
+        # The policy that annulet has by default in that database.
+        self._port = start_redis(processes, valkey, "--maxmemory-policy", "noeviction" if queue_db else "volatile-lru").port
         self._cluster_port = start_redis(processes, valkey, "--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.0.1").port
         Connection(self._cluster_port).query("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
 

@@ -21,6 +21,8 @@ EXITS_ON_VALKEY = {("haproxy", "arq")}
 # Jobs that may stay undone, as on Valkey. Celery pops a task and records it with a second command, so a worker can lose one
 # each time that its connections close.
 LOSSES_ON_VALKEY = {("haproxy", "celery"): WORKERS * NODES}
+# Jobs with an expiry time. Under `volatile-lru`, a full server evicts them instead of refusing new ones, on Valkey too.
+NEEDS_NOEVICTION = ("arq",)
 
 
 class Queue:
@@ -96,7 +98,8 @@ class QueueRun:
 
     def _fill(self):
         """Holds the workers back until the server refuses a job for lack of memory."""
-        Connection(self._env["CLIENT_PORT"]).query("CONFIG", "SET", "maxmemory", MAXMEMORY)
+        policy = ["maxmemory-policy", "noeviction"] if self._queue.name in NEEDS_NOEVICTION else []
+        Connection(self._env["CLIENT_PORT"]).query("CONFIG", "SET", "maxmemory", MAXMEMORY, *policy)
         (self._folder / "hold").touch()
         self._wait_for_producer(self._start("produce", job_bytes=100_000, backlog_max=10_000))
         (self._folder / "hold").unlink()
