@@ -16,7 +16,7 @@ replication:
   mode: sync
 
 # The databases whose keys are spread over all DataNodes: numbers with commas, as in "0,2", or none or all. Each other database lives on
-# one DataNode and behaves like a single Redis. This sets the modes of a new cluster. An existing cluster ignores it.
+# one DataNode. This sets the modes of a new cluster. An existing cluster ignores it.
 # On the command line, a comma needs a backslash: --set 'shardedDatabases=0\,2'.
 shardedDatabases: "0"
 

@@ -313,18 +313,8 @@ fn sort_compares_numbers_bytes_or_the_values_of_other_keys() {
         ("EXISTS {s}stored", "(integer) 0"),
         ("SORT {s}w9", "(error) WRONGTYPE Operation against a key holding the wrong kind of value"),
         ("SORT_RO {s}l STORE {s}stored", "(error) ERR syntax error"),
-        (
-            "SORT {s}l BY w*",
-            "(error) ERR BY option of SORT denied in cluster mode when keys formed by the pattern may be in different slots. \
-             Database 0 is sharded: give the pattern the {hash tag} of the key, or \
-             use an unsharded database (by default 1 to 15; \"annulet unshard 0\" switches this one)",
-        ),
-        (
-            "SORT {s}l GET {*}s",
-            "(error) ERR GET option of SORT denied in cluster mode when keys formed by the pattern may be in different slots. \
-             Database 0 is sharded: give the pattern the {hash tag} of the key, or \
-             use an unsharded database (by default 1 to 15; \"annulet unshard 0\" switches this one)",
-        ),
+        ("SORT {s}l BY w*", "(error) ERR the command has to run as a transaction across slots"),
+        ("SORT {s}l GET {*}s", "(error) ERR the command has to run as a transaction across slots"),
     ] {
         assert_eq!(sorted(request), expected, "{request}");
     }

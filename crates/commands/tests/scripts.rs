@@ -20,16 +20,33 @@ fn eval(script: &str) -> (String, bool) {
 const WRITE: &str = "redis.call('SET', 'a', 'x')";
 
 #[test]
+fn a_script_that_needs_other_slots_changes_nothing_in_its_own() {
+    for command in [
+        "'SET', 'b', 1",
+        "'MGET', 'a', 'b'",
+        "'SORT_RO', 'a', 'BY', 'w*'",
+        "'KEYS', '*'",
+        "'SCAN', 0",
+        "'DBSIZE'",
+    ] {
+        for script in [
+            format!("{WRITE} redis.call({command})"),
+            format!("pcall(redis.call, {command}) {WRITE} return 1"),
+        ] {
+            let (reply, has_written) = eval(&script);
+            assert!(
+                reply.contains("as a transaction across slots") && !has_written,
+                "{script}: {reply}"
+            );
+        }
+    }
+}
+
+#[test]
 fn an_error_that_a_single_redis_would_not_raise_leaves_no_script_half_applied() {
     for (command, error) in [
-        ("'SET', 'b', 1", "-CROSSSLOT"),
-        ("'MGET', 'a', 'b'", "-CROSSSLOT"),
-        ("'SORT_RO', '{a}list', 'BY', 'weight*'", "-ERR BY option"),
         ("'SELECT', 1", "-ERR SELECT cannot"),
         ("'LASTSAVE'", "-ERR LASTSAVE cannot"),
-        ("'KEYS', '*'", "-ERR KEYS covers"),
-        ("'SCAN', 0", "-ERR SCAN covers"),
-        ("'DBSIZE'", "-ERR DBSIZE covers"),
         ("'SWAPDB', 0, 1", "-ERR SWAPDB is not supported"),
     ] {
         for script in [

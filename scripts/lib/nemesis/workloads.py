@@ -53,11 +53,6 @@ def accounts_of(key):
     return [f"{key.name}:{number}" for number in range(ACCOUNTS)]
 
 
-def is_spread(key: Key) -> bool:
-    """Returns whether the accounts of a ledger are in different slots of a sharded database."""
-    return not key.name.startswith("{")
-
-
 def as_count(value):
     return int(value or 0)
 
@@ -144,7 +139,7 @@ class Client:
         source, target = self._random.sample(range(ACCOUNTS), 2)
         amount = self._random.randint(1, 9)
         entry = f"{self._load.unique_value()},{source},{target},{amount}"
-        form = self._random.choice(("transaction" if is_spread(key) else "script", "transaction", "read"))
+        form = self._random.choice(("script", "transaction", "read"))
         if form == "script":
             command = ["EVAL", TRANSFER_SCRIPT, 3, accounts[source], accounts[target], key.name, amount, entry]
             self._run("transfer", key, "write", command, entry)

@@ -72,7 +72,7 @@ class Cluster:
 
     def set_up(self):
         self._workstation = self.new_server("10.0.0.100")
-        self._workstation.shell(f"{self._install}{self._init.strip()} --sharded-databases 0")
+        self._workstation.shell(f"{self._install}{self._init.strip()}")
         self._directory = self._workstation.root / "root/annulet-cluster"
         self._password = (self._directory / "password").read_text().strip()
         self.tls = ssl.create_default_context(cafile=self._directory / "ca.crt")

@@ -239,7 +239,7 @@ async fn publishing_goes_on_without_an_error_while_its_node_drains() -> TestResu
 async fn a_transaction_that_is_refused_changes_nothing() -> TestResult {
     let cluster = Cluster::start(2);
     let [client, _] = connect(&cluster).await?;
-    for other in ["RENAME a b", "EXEC", "DISCARD", "SELECT 1", "SET a", "FLUSHALL"] {
+    for other in ["EXEC", "DISCARD", "SELECT 1", "SET a", "FLUSHALL"] {
         let error = client
             .pipeline()
             .incr("a")
@@ -254,14 +254,7 @@ async fn a_transaction_that_is_refused_changes_nothing() -> TestResult {
         );
     }
     let connection = &mut client.redis();
-    let error = redis::pipe()
-        .atomic()
-        .incr("a", 1)
-        .rename("a", "b")
-        .exec_async(connection)
-        .await
-        .expect_err("two slots");
-    assert_eq!(error.code(), Some("CROSSSLOT"));
+    redis::pipe().atomic().incr("a", 1).rename("a", "b").del("b").exec_async(connection).await?;
     redis::pipe()
         .cmd("MULTI")
         .incr("a", 1)

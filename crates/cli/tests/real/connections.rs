@@ -152,7 +152,7 @@ fn the_number_of_clients_can_change_while_the_node_runs() {
 }
 
 #[test]
-fn commands_on_two_keys_run_where_their_slot_is_and_never_across_slots() {
+fn commands_on_two_keys_run_where_their_slot_is() {
     let cluster = Cluster::start_with(3, &[(SHARDED_DATABASES, "0,4")]);
     for (&owner, tag) in &key_of_each(&cluster) {
         for port in cluster.ports() {
@@ -176,9 +176,8 @@ fn commands_on_two_keys_run_where_their_slot_is_and_never_across_slots() {
                 assert!((900..=1000).contains(&client.call(&["TTL", key]).integer()), "{key}");
             }
             assert_eq!(client.call(&["DEL", &a, &c]), Value::Integer(2));
-            assert!(client.call(&["RENAME", &a, "elsewhere"]).is_crossing());
-            assert!(client.call(&["RENAMENX", &a, "elsewhere"]).is_crossing());
             let mut node = Client::connect(port + CLUSTER);
+            assert!(node.call(&["RENAME", &b, "elsewhere"]).is_crossing());
             let reply = node.call(&["RENAME", &b, &a]);
             match port == owner {
                 true => assert_eq!(reply, Value::ok()),

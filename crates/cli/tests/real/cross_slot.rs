@@ -48,9 +48,10 @@ fn sources_are_read_in_pipeline_order_and_counted_once() {
     let union = format!("SUNION {a} {b}");
     assert!(call(&mut Client::connect(port + 100), &union).is_crossing());
     let script = format!("EVAL return(redis.call('SUNION',KEYS[1],ARGV[1])) 1 {a} {b}");
-    assert!(call(&mut client, &script).text().contains("Database 0 is sharded"));
+    assert_eq!(call(&mut client, &script).items().len(), 3);
     call(&mut client, "MULTI");
-    assert!(call(&mut client, &union).is_crossing());
+    call(&mut client, &union);
+    assert_eq!(call(&mut client, "EXEC").items()[0].clone().items().len(), 3);
 }
 
 #[test]

@@ -22,12 +22,22 @@ pub(crate) fn call(client: &mut Client, line: &str) -> Value {
     client.call(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// Returns whether the selected database refuses a script with keys of two slots.
+/// Returns whether a script with two keys is a transaction across slots in the selected database.
 #[track_caller]
-fn is_sharded(client: &mut Client) -> bool {
-    let reply = call(client, "EVAL return(1) 2 a b");
-    assert!(reply.is_crossing() || reply == Value::Integer(1), "{reply:?}");
-    reply.is_crossing()
+pub(crate) fn is_sharded(client: &mut Client) -> bool {
+    let commits = |client: &mut Client| {
+        let info = call(client, "INFO").text();
+        info.lines()
+            .find(|it| it.starts_with("annulet_transaction_commits:"))
+            .expect("a field")
+            .to_owned()
+    };
+    let before = commits(client);
+    assert_eq!(
+        call(client, "EVAL return(redis.call('EXISTS',unpack(KEYS))) 2 none nothing"),
+        Value::Integer(0)
+    );
+    commits(client) != before
 }
 
 /// Returns the reply to DBSIZE.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use annulet_ring::Slot;
 
@@ -170,25 +170,12 @@ fn a_list_that_is_moved_between_the_modes_while_clients_append_to_it_loses_nothi
 
 fn move_a_list_under_appends(databases: [u8; 2]) {
     let cluster = Cluster::start(2);
-    // On a busy machine, even the first move of a round can overlap two writes, which ends the round.
-    let mut moves = 0;
-    wait::until("the list has moved 20 times", Duration::from_secs(60), || {
-        moves += move_a_list_until_refused(&cluster, databases);
-        moves >= 20
-    });
-}
-
-/// Moves a new list back and forth for 3 s, or until MOVE leaves it in both databases. Checks that no element is lost, and returns the
-/// number of moves.
-fn move_a_list_until_refused(cluster: &Cluster, databases: [u8; 2]) -> usize {
-    /// Longer than a move usually takes: two changes during one of them leave the list in both databases.
-    const BETWEEN_WRITES: Duration = Duration::from_millis(5);
     let ports = cluster.ports();
     let mut mover = Client::connect(Endpoint { port: ports[0], database: databases[0] });
     assert_eq!(mover.call(&["FLUSHALL"]), Value::ok());
     assert_eq!(mover.call(&["RPUSH", "list", "first"]), Value::Integer(1));
     let stop = AtomicBool::new(false);
-    let (moves, refused, mut pushed) = thread::scope(|scope| {
+    let mut pushed = thread::scope(|scope| {
         let port = ports[1];
         let stop = &stop;
         let writer = scope.spawn(move || {
@@ -205,25 +192,18 @@ fn move_a_list_until_refused(cluster: &Cluster, databases: [u8; 2]) -> usize {
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                thread::sleep(BETWEEN_WRITES);
             }
             pushed
         });
-        let mut moves = 0;
-        let mut refused = None;
-        let began = Instant::now();
-        while began.elapsed() < Duration::from_secs(3) && refused.is_none() {
-            let [from, to] = [databases[moves % 2], databases[(moves + 1) % 2]];
-            mover.select(from);
-            match mover.call(&["MOVE", "list", &to.to_string()]) {
-                Value::Integer(1) => moves += 1,
-                other => refused = Some(format!("{other:?}")),
-            }
-        }
+        let mut move_list = |moves: usize| {
+            mover.select(databases[moves % 2]);
+            mover.call(&["MOVE", "list", &databases[(moves + 1) % 2].to_string()])
+        };
+        let refusal = (0..200).map(&mut move_list).find(|it| *it != Value::Integer(1));
         stop.store(true, Ordering::Relaxed);
-        (moves, refused, writer.join().expect("no error"))
+        assert_eq!(refusal, None);
+        writer.join().expect("no error")
     });
-    eprintln!("{moves} moves, {} elements, then {refused:?}", pushed.len());
     let mut found = Vec::new();
     for database in databases {
         mover.select(database);
@@ -232,10 +212,5 @@ fn move_a_list_until_refused(cluster: &Cluster, databases: [u8; 2]) -> usize {
     pushed.push("first".to_owned());
     pushed.sort_unstable();
     found.sort_unstable();
-    if let Some(reason) = refused {
-        assert!(reason.contains("may be in both databases"), "{reason}");
-        found.dedup();
-    }
     assert!(found == pushed, "{} of {}", found.len(), pushed.len());
-    moves
 }

@@ -70,6 +70,7 @@ mod replicas;
 mod request_parsing;
 mod ring_wraparound;
 mod scan;
+mod scripts_across_slots;
 mod second_cluster;
 mod secret_rotation;
 mod sentinel;

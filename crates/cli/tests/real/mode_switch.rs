@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulet_client::Options;
 use rustix::process::Signal;
 
+use crate::database_modes::is_sharded;
 use crate::database_modes::{assert_modes, call, count_keys};
 use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, assert_holds, fill, info, text};
 use crate::support::resp::request;
@@ -36,12 +37,12 @@ fn an_empty_database_is_switched_under_open_connections_and_keeps_its_mode_over_
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
     let port = cluster.ports()[0];
     let [cache, queue] = &mut both_modes(port).map(Client::connect);
-    assert!(call(cache, "MSETNX a 1 b 2").is_crossing());
+    assert!(is_sharded(cache));
     assert!(succeeds(&cluster, "unshard 0").contains("database 0 is now unsharded\n"));
     assert!(succeeds(&cluster, "shard 1 --json --yes").contains(r#""changed":true"#));
     assert_modes(&cluster.ports(), "1");
     assert_eq!(call(cache, "MSETNX a 1 b 2"), Value::Integer(1));
-    assert!(call(queue, "MSETNX a 1 b 2").is_crossing());
+    assert!(is_sharded(queue) && !is_sharded(cache));
     assert!(succeeds(&cluster, "unshard 0 --flush").contains("nothing was changed or deleted"));
     cluster.restart_all();
     assert_modes(&cluster.ports(), "1");
@@ -138,16 +139,13 @@ fn a_scan_that_spans_a_switch_misses_no_key() {
 }
 
 #[test]
-fn a_switch_needs_a_confirmation_for_evictable_keys_and_for_commands_that_would_fail() {
+fn a_switch_needs_a_confirmation_for_evictable_keys() {
     let cluster = Cluster::start(2);
     let mut client = Client::connect(unsharded(cluster.ports()[0]));
     call(&mut client, "MSET a 1 b 2");
     assert_eq!(call(&mut client, "CONFIG SET maxmemory 100mb"), Value::ok());
     let refusal = fails(&cluster, "shard 1");
     assert!(refusal.contains("become evictable") && refusal.contains("add --yes"), "{refusal}");
-    assert!(!refusal.contains("CROSSSLOT"), "{refusal}");
-    call(&mut client, "RENAME a c");
-    assert!(succeeds(&cluster, "shard 1 --dry-run").contains("recently sent RENAME"));
     assert_modes(&cluster.ports(), "0");
     assert!(succeeds(&cluster, "shard 1 --yes").contains("2 keys kept"));
 }

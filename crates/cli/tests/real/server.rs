@@ -38,7 +38,7 @@ impl Machines {
         let cluster = Self { servers: BTreeMap::new(), directory, ports: PortRange::take() };
         let hosts = Vec::from_iter(machines.iter().map(|it| host(*it)));
         let hosts = Vec::from_iter(hosts.iter().map(String::as_str));
-        cluster.succeed(&[&["init", "--sharded-databases", "0"], options, &hosts].concat());
+        cluster.succeed(&[&["init"], options, &hosts].concat());
         cluster.edit("\nport = 7001", &format!("\nport = {}", cluster.port()));
         cluster.edit("sentinel_port = 26379", "sentinel_port = 0");
         cluster.edit("dashboard_port = 7100", "dashboard_port = 0\nthreads = 1");
@@ -220,9 +220,8 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn init_needs_a_mode_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
+fn init_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
     let cluster = Machines::init(&[2], &[]);
-    assert_fails(&mut cluster.command(&["init", "a", "--dir", "new"]), "--sharded-databases none");
     let key_inside = ["init", "a", "--dir", "new", "--ca-key-file", "new/ca.key"];
     assert_fails(&mut cluster.command(&key_inside), "choose another place");
     assert!(!cluster.path("new").exists());
@@ -238,7 +237,7 @@ fn init_needs_a_mode_overwrites_nothing_and_keeps_the_key_of_the_ca_apart() {
     let settings = fs::read_to_string(cluster.path("cache/annulet.toml")).unwrap();
     assert!(settings.contains("\nmaxmemory_policy = \"allkeys-lru\"\n"));
     assert!(settings.contains("\nsharded_databases = \"0\"\n"));
-    let again = ["init", "a", "--sharded-databases", "0"];
+    let again = ["init", "a"];
     assert_fails(&mut cluster.command(&again), "nothing was written");
     let wrong_key = ["renew", "--add", "127.0.0.3", "--ca-key-file", "annulet-cluster/etcd.key"];
     assert_fails(&mut cluster.command(&wrong_key), "the nodes would refuse");

@@ -45,15 +45,11 @@ fn a_database_is_shown_through_every_node_and_so_is_its_loss() {
 }
 
 #[test]
-fn status_warns_of_crossslot_errors_and_of_a_full_database() {
+fn status_warns_of_a_full_database() {
     let cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     assert!(!text(&cluster.annulet(&["status"])).contains("warning"));
     let mut client = Client::connect(port);
-    assert!(client.call(&["BRPOP", "a", "b", "1"]).is_crossing());
-    assert!(client.call(&["EVAL", "return redis.call('get', 'a')", "1", "b"]).is_error());
-    wait_for_status(&cluster, "refused requests: 2)");
-
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "16mb"]), Value::ok());
     let mut queue = Client::connect(unsharded(port));
     let job = "x".repeat(50_000);
@@ -86,9 +82,13 @@ fn oom_errors_count_at_the_full_node_and_not_at_the_node_that_forwards_them() {
             &format!("{owner} was full and refused writes (OOM errors: {count},"),
         );
     }
-    // When status shows this refusal, it has a heartbeat that the forwarder has sent after the errors.
-    assert!(Client::connect(forwarder).call(&["BRPOP", "a", "b", "1"]).is_crossing());
-    wait_for_status(&cluster, "refused requests: 1)");
+    // When status counts this key, it has a heartbeat that the forwarder has sent after the errors.
+    let keys = cluster.ask("STATUS")["keys"].as_u64().expect("a number");
+    assert_eq!(
+        Client::connect(forwarder).call(&["SET", &key_of_each(&cluster)[&forwarder], "v"]),
+        Value::ok()
+    );
+    wait::until("the key is counted", PATIENCE, || cluster.ask("STATUS")["keys"] == keys + 1);
     let warnings = cluster.ask("STATUS")["warnings"].to_string();
     assert!(!warnings.contains(&format!("{} was full", address(forwarder))), "{warnings}");
 }
@@ -145,57 +145,6 @@ fn oom_errors_name_the_database_to_shard_while_another_node_has_room() {
 fn send(client: &mut Client, requests: &str) {
     let requests: Vec<Vec<_>> = requests.split(", ").map(|it| it.split(' ').collect()).collect();
     client.pipeline(&requests);
-}
-
-#[test]
-fn status_names_a_refused_command_and_its_client_even_if_a_remote_script_catches_the_error() {
-    let cluster = Cluster::start(2);
-    let ports = cluster.ports();
-    let remote = &key_of_each(&cluster)[&ports[1]];
-    let cases = [
-        ("RENAME secret b", "RENAME"),
-        ("BRPOP secret b 1", "BRPOP"),
-        ("SORT REMOTE BY secret*", "SORT"),
-        ("MULTI, KEYS secret, EXEC", "KEYS"),
-        ("MULTI, SMOVE a b secret, EXEC", "SMOVE"),
-        ("EVAL return 2 secret b", "EVAL"),
-        ("EVAL redis.pcall('scan',0) 0", "SCAN in EVAL"),
-        ("EVAL redis.pcall('keys','secret') 1 REMOTE", "KEYS in EVAL"),
-        ("EVAL redis.call('incr',KEYS[1]);redis.pcall('get','secret') 1 REMOTE", "GET in EVAL"),
-        ("MULTI, GET a, EVAL redis.pcall('dbsize') 1 REMOTE, EXEC", "DBSIZE in EXEC"),
-    ];
-    for (count, (requests, command)) in (1..).zip(cases) {
-        let requests = requests.replace("REMOTE", remote);
-        let requests = format!("CLIENT SETNAME app, CLIENT SETINFO LIB-NAME lib, {requests}");
-        send(&mut Client::connect(ports[0]), &requests);
-        wait_for_status(&cluster, &format!("name=app lib-name=lib; refused requests: {count})"));
-        let warnings = cluster.ask("STATUS")["warnings"].to_string();
-        assert!(warnings.contains(&format!("\"{command} was refused")), "{warnings}");
-        assert!(
-            warnings.contains("client 127.0.0.1:") && !warnings.contains("secret"),
-            "{warnings}"
-        );
-    }
-}
-
-#[test]
-fn the_first_refusal_in_each_database_is_logged_and_all_are_counted() {
-    let mut cluster = Cluster::start(1);
-    let port = cluster.ports()[0];
-    assert!(cluster.annulet(&["shard", "2", "--yes"]).status.success());
-    let requests = "CLIENT SETNAME app, EVAL redis.pcall('scan',0) 0, RENAME a b, SELECT 1, RENAME a b, SELECT 2, RENAME a b";
-    send(&mut Client::connect(port), requests);
-    assert_eq!(info(port, "annulet_sharding_refusals"), 3);
-    let log = wait::until_some("the last refusal is logged", PATIENCE, || {
-        Some(cluster.node(port).log()).filter(|log| log.contains("annulet unshard 2"))
-    });
-    let lines: Vec<_> = log.lines().filter(|line| line.contains("was refused")).collect();
-    assert_eq!(lines.len(), 2, "{log}");
-    for (line, (command, db)) in lines.iter().zip([("SCAN in EVAL", 0), ("RENAME", 2)]) {
-        let cause = format!("{command} was refused because database {db} is sharded (client 127.");
-        let remedy = format!("name=app); run \"annulet unshard {db}\"");
-        assert!(["WARN", &cause, &remedy].iter().all(|part| line.contains(part)), "{line}");
-    }
 }
 
 #[test]

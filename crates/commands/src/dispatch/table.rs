@@ -185,15 +185,9 @@ mod tests {
             assert_eq!(number(spec), place);
             assert_eq!(find(spec.name.as_bytes()).map(number), Some(place));
         }
-        for (name, whole) in [
-            ("*watch", "watch"),
-            ("*exec", "exec"),
-            ("*unwatch", "unwatch"),
-            ("*value", "copy"),
-            ("*copy-to", "copy"),
-            ("*move-to", "move"),
-            ("*move-from", "move"),
-        ] {
+        for (name, whole) in
+            [("*watch", "watch"), ("*exec", "exec"), ("*unwatch", "unwatch"), ("*value", "exec")]
+        {
             let internal = find_internal(name.as_bytes()).expect("a row");
             assert_eq!(TABLE[number(internal)].name, whole);
         }

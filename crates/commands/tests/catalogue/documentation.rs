@@ -13,8 +13,7 @@ This page lists every command of Redis 7.2, and the commands that later versions
 support a command, the table says *No* and gives the reason. The commands of modules, such as JSON, search and Bloom filters, are
 [not available](limits.md#what-is-missing).
 
-In a sharded database, some commands need all their keys in one slot. [Databases](../guides/databases.md#differences) lists these commands, and
-[Limits](limits.md) describes the other differences from Redis.
+[Limits](limits.md#differences-from-a-single-redis) lists the differences from Redis.
 
 Each node has a client port (7001) for ordinary clients, and a cluster port (7101) for Redis Cluster clients.
 CLUSTER and ASKING work only on the cluster port. The client port refuses them, as a standalone Redis server does.

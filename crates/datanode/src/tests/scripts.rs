@@ -222,25 +222,24 @@ async fn clients_that_block_on_a_busy_slot_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_script_that_reaches_another_slot_leaves_no_write_and_no_message() {
+async fn a_script_that_reaches_another_slot_writes_and_publishes_once() {
     let member = Member::with(Config { notify_keyspace_events: "KA".into(), ..Config::default() });
     let mut client = Wire::to(&member.client).await;
     let mut subscriber = Wire::to(&member.client).await;
     subscriber.send(&request(&["SUBSCRIBE", "__keyspace@0__:b"])).await;
     subscriber.receives(b"*3\r\n$9\r\nsubscribe\r\n$16\r\n__keyspace@0__:b\r\n:1\r\n").await;
-    for delay in ["", SPIN] {
+    for (delay, count) in [("", 1), (SPIN, 2)] {
         let script = eval(&format!(
-            "redis.call('INCR', 'b') redis.call('PUBLISH', '__keyspace@0__:b', 'm') {delay} redis.pcall('INCR', 'c')"
+            "redis.call('INCR', 'b') redis.call('PUBLISH', '__keyspace@0__:b', 'm') {delay} return redis.call('INCR', 'c')"
         ));
         client.send(&script).await;
-        assert!(client.line().await.starts_with("-CROSSSLOT"));
-        let [multi, increment, exec] = [&["MULTI"][..], &["INCR", "b"], &["EXEC"]].map(request);
-        client.send(&[multi, increment, script, exec].concat()).await;
-        client.receives(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
-        assert!(client.line().await.starts_with("-CROSSSLOT"));
+        client.receives(format!(":{count}\r\n").as_bytes()).await;
+        for text in ["incrby", "m"] {
+            subscriber.receives(&request(&["message", "__keyspace@0__:b", text])).await;
+        }
     }
     client.send(&request(&["APPEND", "b", "x"])).await;
-    client.receives(b":1\r\n").await;
+    client.receives(b":2\r\n").await;
     subscriber.receives(&request(&["message", "__keyspace@0__:b", "append"])).await;
 }
 

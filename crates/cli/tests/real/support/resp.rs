@@ -57,7 +57,7 @@ impl Value {
 
     /// Whether the reply is the error for keys in several slots.
     pub(crate) fn is_crossing(&self) -> bool {
-        let begin = "CROSSSLOT Keys in request don't hash to the same slot. Database ";
+        let begin = "CROSSSLOT Keys in request don't hash to the same slot.";
         matches!(self, Self::Error(text) if text.starts_with(begin))
     }
 

@@ -52,7 +52,7 @@ fn check_call<R: PeerRequest>(request: &[u8], response: &[u8]) {
 }
 
 #[test]
-fn the_requests_and_responses_of_protocol_27_keep_their_meaning() {
+fn the_requests_and_responses_of_protocol_29_keep_their_meaning() {
     let result = b"\x04\x05\x01\0\0\0k";
     check_call::<Gather>(
         b"\x11\x04\x031-2\x64\x0b*1\r\n$1\r\nx\r\n",
@@ -66,6 +66,7 @@ fn the_requests_and_responses_of_protocol_27_keep_their_meaning() {
     check_call::<AcquireLeases>(b"\x09\x01\x02\x03\x01\x01r", b"\x02\x01\x01r\x03\x04\0");
     check_call::<RenewLeases>(b"\x09\x01\x02\x03", b"\x01\x02");
     check_call::<RecallLeases>(b"\x02\x03\x04", b"");
+    check_call::<super::RenewWorkspaces>(b"\x02\x03\x01", b"");
     check_call::<AppliedVersion>(b"\x01", b"\x2a");
     check_call::<CheckSettings>(b"\x01\x09maxmemory\x031gb", b"");
     check_call::<DiskRequest>(b"\0", b"\x01\x04\x03\x02\x05");
