@@ -105,28 +105,28 @@ fn a_node_that_stands_still_too_long_is_replaced_and_starts_over_empty_when_it_w
 }
 
 #[test]
-fn keys_that_are_on_their_way_to_a_node_that_crashes_are_where_they_were() {
+fn keys_that_are_on_their_way_to_a_node_that_crashes_are_not_lost() {
     cluster::start::<3>();
     let [source, target] = [UNSHARDED, 2].map(|it| (it, cluster::database_owner(it)));
     crash_the_target_of_moves(source, target, "any");
 }
 
 #[test]
-fn keys_that_are_on_their_way_to_an_unsharded_database_that_crashes_stay_in_the_sharded_one() {
+fn keys_that_are_on_their_way_to_an_unsharded_database_that_crashes_are_not_lost() {
     cluster::start::<3>();
     let [owner, other, _] = cluster::nodes_by_database_role();
     crash_the_target_of_moves((SHARDED, other), (UNSHARDED, owner), &other.key());
 }
 
 #[test]
-fn keys_that_are_on_their_way_to_a_slot_that_crashes_stay_in_the_unsharded_database() {
+fn keys_that_are_on_their_way_to_a_slot_that_crashes_are_not_lost() {
     cluster::start::<3>();
     let [owner, other, _] = cluster::nodes_by_database_role();
     crash_the_target_of_moves((UNSHARDED, owner), (SHARDED, other), &other.key());
 }
 
-/// Moves keys with a hash tag between databases on two nodes, and kills the target node meanwhile. Checks that the source keeps
-/// exactly the keys whose MOVE has failed.
+/// Moves keys with a hash tag between databases on two nodes, and kills the target node meanwhile. Checks that each key is in
+/// the one database that its reply names.
 fn crash_the_target_of_moves(
     (source_database, source): (u8, Node),
     (target_database, target): (u8, Node),
@@ -136,15 +136,16 @@ fn crash_the_target_of_moves(
     let keys: Vec<String> = (0..100).map(|number| format!("{{{tag}}}:{number}")).collect();
     keys::set_all(source.connect().select(source_database), &keys);
     let mut client = source.connect().select(source_database);
-    // The target dies when it has stored a key, and before the source knows that.
-    let trap = Trap::set_after(25, target, source, "RES");
+    // The target dies when it has stored a key in a workspace, and before the source knows that.
+    let trap = Trap::set(target, source, "RES");
     client.send_all(keys.iter().map(|key| format!("MOVE {key} {target_database}")));
     let frame = trap.wait();
     target.kill();
     frame.cut();
     let replies: Vec<Reply> = keys.iter().map(|_| client.read()).collect();
-    assert!(replies.iter().any(|reply| reply.error_code().is_some()));
+    let mut other = source.connect().select(target_database);
     for (key, reply) in keys.iter().zip(replies) {
         client.call(["EXISTS", key]).is(i64::from(reply.error_code().is_some()));
+        other.call(["EXISTS", key]).is(i64::from(reply.error_code().is_none()));
     }
 }

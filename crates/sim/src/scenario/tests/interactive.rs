@@ -1,6 +1,6 @@
 //! Scripts and commands such as RENAME and MOVE whose keys are on several nodes.
 //!
-//! Each call of such a transaction is one `FWD` to the owner of its key, and `*step` is APPLY.
+//! Each call of such a transaction is one `FWD` to the owner of its key, and the frames with `*step` are PREPARE and then APPLY.
 
 use annulet_cluster::mutant::{self, Mutant};
 
@@ -144,7 +144,7 @@ fn a_script_across_nodes_survives_a_loss_of_power() {
     let [entry, owner] = nodes;
     let [a, b] = &nodes.map(Node::key);
     let mut client = entry.connect();
-    let trap = Trap::set(entry, owner, "*step");
+    let trap = Trap::set_after(1, entry, owner, "*step");
     increment(&mut client, &[a, b]);
     let apply = trap.wait();
     nodes.into_iter().for_each(Node::lose_power);
@@ -157,13 +157,13 @@ fn a_script_across_nodes_survives_a_loss_of_power() {
 #[test]
 fn a_key_that_moves_is_in_one_database_whenever_a_node_fails() {
     let nodes: [Node; 5] = cluster::with().replicas(1).start();
-    for (word, is_moved) in [("*move-to", false), ("*step", true)] {
+    for is_moved in [false, true] {
         let target = cluster::database_owner(UNSHARDED);
         let source = nodes.into_iter().find(|it| *it != target && it.is_running()).unwrap();
         let key = &source.key();
         let mut client = source.connect();
         client.call(["SET", key, "v"]).ok();
-        let trap = Trap::set(source, target, word);
+        let trap = Trap::set_after(is_moved.into(), source, target, "*step");
         client.send(format!("MOVE {key} {UNSHARDED}"));
         let frame = trap.wait();
         source.kill();

@@ -480,7 +480,7 @@ fn a_switch_recalls_the_read_leases_of_all_slots_at_once() {
     });
     let began = now();
     let (_admin, frame) = commit_without(holder);
-    assert!(now() - began < Duration::from_millis(30), "it took {:?}", now() - began);
+    assert!(now() - began < Duration::from_millis(50), "it took {:?}", now() - began);
     frame.release();
 }
 

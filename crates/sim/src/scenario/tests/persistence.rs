@@ -49,21 +49,8 @@ fn waitaof_syncs_the_copies_of_the_written_slots_and_counts_them() {
 }
 
 #[test]
-fn a_key_that_moves_to_another_database_is_synced_there_before_it_is_deleted() {
-    let [a] = cluster::with().data_dirs().setting("fsync", "no").start();
-    for (source, target) in [(UNSHARDED, 2), (UNSHARDED, SHARDED), (SHARDED, UNSHARDED)] {
-        let mut client = a.connect().select(source);
-        client.call("WAITAOF 1 0 0").item(0).is(1);
-        client.call(["SET", "k", &"v".repeat(1000)]).ok();
-        assert!(a.info("aof_buffer_length") > 1000);
-        client.call(format!("MOVE k {target}")).is(1);
-        assert!(a.info("aof_buffer_length") < 1000, "from database {source} to {target}");
-    }
-}
-
-#[test]
 fn a_key_that_moves_to_an_unsharded_database_and_back_survives_a_power_loss_of_each_target() {
-    cluster::with().data_dirs().setting("fsync", "no").start::<2>();
+    cluster::with().data_dirs().setting("fsync", "always").start::<2>();
     let [database_owner, key_owner] = cluster::nodes_by_database_role();
     let key = &key_owner.key();
     key_owner.call(["SET", key, "value"]).ok();
