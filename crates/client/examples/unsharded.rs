@@ -1,4 +1,4 @@
-//! Uses keys without a hash tag together, in an unsharded database.
+//! Uses an unsharded database, whose keys are all on one node.
 
 use annulet_client::{Error, Options};
 

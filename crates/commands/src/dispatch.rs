@@ -36,8 +36,7 @@ impl Dispatcher for CommandTable {
 
     #[inline]
     fn find_internal(&self, args: Args<'_>) -> Option<&'static Spec> {
-        let spec = args.name().starts_with(b"*").then(|| table::find_internal(args.name()))?;
-        spec.filter(|it| it.arity.accepts(args.len()))
+        table::find_internal(args.name()).filter(|it| it.arity.accepts(args.len()))
     }
 
     fn number(&self, spec: &Spec) -> usize {

@@ -20,10 +20,9 @@ const RETRY_MS_MAX: u64 = 30_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const SHARDED_RULES: &str = "  Its keys are spread over all nodes.
-  Scripts and commands such as RENAME need keys with one {hash tag}.
+  A script on keys of several nodes takes a round trip for each call.
   A full node follows maxmemory-policy, which by default evicts keys with an expiry time.";
 const UNSHARDED_RULES: &str = "  Its keys live on one node, and have to fit there.
-  Scripts and all commands can use any keys.
   A full node follows unsharded-maxmemory-policy, which refuses writes by default.";
 
 pub(crate) async fn run(args: &ShardArgs, is_sharded: bool) -> CliResult {

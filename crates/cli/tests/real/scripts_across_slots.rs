@@ -86,6 +86,15 @@ fn a_full_owner_refuses_only_the_first_write_of_a_script() {
 }
 
 #[test]
+fn a_node_that_refuses_large_jobs_still_takes_the_small_writes_of_workers() {
+    let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "16mb")]);
+    let client = &mut Client::connect(cluster.ports()[0]);
+    let job = "x".repeat(50_000);
+    assert!((0..1000).any(|_| client.call(&["RPUSH", "jobs", &job]).is_error()));
+    assert_eq!(client.call(&["HSET", "worker", "state", "busy"]), Value::Integer(1));
+}
+
+#[test]
 fn a_script_that_writes_without_end_is_rolled_back() {
     let cluster = Cluster::start_with(2, &[("ANNULET_DATANODE__MAXMEMORY", "64mb")]);
     let port = cluster.ports()[0];

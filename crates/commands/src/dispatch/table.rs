@@ -65,6 +65,8 @@ pub fn number(spec: &Spec) -> usize {
 
 /// Returns the row of a command that only nodes send.
 pub(super) fn find_internal(name: &[u8]) -> Option<&'static Spec> {
+    // No client's command begins like this.
+    name.first().filter(|it| **it == b'*')?;
     [&EXEC_PARTS, &COMMIT_STEP, &READ_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
         .into_iter()
         .chain([&READ_ACROSS, &STORE_ACROSS, &VALUE_MEMBERS, &VALUE_RESULT, &LAST_ID])

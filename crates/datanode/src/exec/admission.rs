@@ -8,7 +8,7 @@ use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, e
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
-use super::call::{Call, NotRun, changes_only_watchers, needs_commit};
+use super::call::{Call, NotRun, changes_only_watchers, disk_error, needs_commit, no_replicas};
 use super::key_locks::{self, LockRefusal};
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
@@ -82,14 +82,6 @@ impl Refusal {
     }
 }
 
-/// Returns the reply to a write that has had no effect because of the disk.
-pub(super) fn disk_error(call: &Call<'_>, fault: DiskFault) -> Error {
-    match call.spec.group == Group::Transactions {
-        true => exec_abort(&fault.error()),
-        false => fault.error(),
-    }
-}
-
 /// Returns the reply to a command whose database has got the other mode.
 pub(super) fn switched_error(call: &Call<'_>) -> Error {
     let reason =
@@ -99,10 +91,6 @@ pub(super) fn switched_error(call: &Call<'_>) -> Error {
         true => Error::Indeterminate { reason },
         false => Error::TryAgain { reason },
     }
-}
-
-pub(super) fn no_replicas() -> Error {
-    Error::Other("NOREPLICAS Not enough good replicas to write.".to_owned())
 }
 
 /// Checks ownership, backpressure and memory, and runs `work` while `slots` are locked. The calling thread must have no slot locked.

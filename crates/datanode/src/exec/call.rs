@@ -1,6 +1,6 @@
 //! A command on keys with its arguments, and the reasons why it may not run now.
 
-use annulet_commands::{Run, Spec, UNWATCH_KEYS, WATCH_KEYS};
+use annulet_commands::{Group, Run, Spec, UNWATCH_KEYS, WATCH_KEYS, exec_abort};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Version};
 use annulet_ring::Slot;
@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::step::Step;
 use crate::durability::dedup::DedupRequest;
+use crate::durability::positions::DiskFault;
 use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::network::Network;
 use crate::state::slots::fence::NOT_FORWARDED;
@@ -173,6 +174,18 @@ pub(crate) fn outcome_unknown(network: &Network, spec: &Spec, reason: &str) -> E
             Error::TryAgain { reason: format!("The owner of the key cannot be reached ({reason})") }
         }
     })
+}
+
+/// Returns the reply to a write that has had no effect because of the disk.
+pub(super) fn disk_error(call: &Call<'_>, fault: DiskFault) -> Error {
+    match call.spec.group == Group::Transactions {
+        true => exec_abort(&fault.error()),
+        false => fault.error(),
+    }
+}
+
+pub(super) fn no_replicas() -> Error {
+    Error::Other("NOREPLICAS Not enough good replicas to write.".to_owned())
 }
 
 /// Returns whether a command needs a [commit](annulet_cluster::transaction) to be atomic if its keys are in several slots.

@@ -12,8 +12,8 @@ use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, ServedCounts};
 use tokio::sync::MutexGuard;
 
-use super::admission::{Refusal, admit, no_replicas, switched_error};
-use super::call::{Call, NotRun};
+use super::admission::{Refusal, admit, switched_error};
+use super::call::{Call, NotRun, no_replicas};
 use super::key_counts::read_counts;
 use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invocation::Invocation;

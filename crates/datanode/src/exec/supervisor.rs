@@ -13,8 +13,7 @@ use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
 use annulet_store::{Db, Entries};
 
-use super::admission::{disk_error, no_replicas};
-use super::call::Call;
+use super::call::{Call, disk_error, no_replicas};
 use super::invocation::Invocation;
 use super::step::Step;
 use crate::durability::log_queue::LogQueue;

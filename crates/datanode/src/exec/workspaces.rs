@@ -9,8 +9,7 @@ use annulet_net::clock;
 use annulet_resp::{Error, Reply};
 use annulet_store::{CommitAttempt, Entries, TransactionId, Workspace};
 
-use super::admission::{disk_error, no_replicas};
-use super::call::Call;
+use super::call::{Call, disk_error, no_replicas};
 use super::invocation::Invocation;
 use super::key_locks::wake_queue;
 use super::messages;
@@ -52,11 +51,17 @@ pub(super) fn execute(
             CallMode::Read => event.name == "keymiss",
             CallMode::Probe | CallMode::Committed => false,
         });
-        let record = &mut trial.workspaces[0].record;
-        record.payload.append(&mut messages::encode(
-            &invocation.node.pubsub.key_events.messages(trial.events),
-        ));
-        record.is_slow |= invocation.offloaded.is_some();
+        // An event leaves with the writes of its slot, which keeps the order of each key's events.
+        for event in trial.events {
+            let slot = event.db.slot_of(&event.key);
+            let index = context.slots().binary_search_by_key(&slot, Entries::slot).unwrap_or(0);
+            let messages = invocation.node.pubsub.key_events.messages(vec![event]);
+            trial.workspaces[index].record.payload.append(&mut messages::encode(&messages));
+        }
+        trial
+            .workspaces
+            .iter_mut()
+            .for_each(|it| it.record.is_slow |= invocation.offloaded.is_some());
     }
     for (entries, mut workspace) in context.slots().iter_mut().zip(trial.workspaces) {
         workspace.used_ms = clock::boot_millis();

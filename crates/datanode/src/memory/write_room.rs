@@ -32,11 +32,11 @@ impl Memory {
 
     /// Returns the limit in bytes up to which a request is admitted.
     ///
-    /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
+    /// Unless every key may be evicted, the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
     /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
     fn limit_for(&self, db: Db, request: Option<Args<'_>>, usage: MemoryUsage) -> u64 {
         let max = request.map_or(usage.max, |it| spill::admission_limit(self, it, usage.max));
-        if usage.evicts(db.kind()) {
+        if usage.policy(db.kind()).rule().is_some_and(|rule| !rule.volatile_only) {
             return max;
         }
         max - (2 * request.map_or(0, request_bytes) as u64).min(policy::RECLAIM.margin(max))

@@ -502,16 +502,9 @@ impl FrameHeader {
                 },
             };
             pending.deferred.add(&slots, reason);
-            match reason {
-                DeferReason::Unavailable(_) | DeferReason::NeedsOffload => {
-                    pending.push(index, &commands.requests[request.bytes.clone()], reason);
-                }
-                DeferReason::NotOwner => results.set(out, index, ForwardResult::NotOwner),
-                DeferReason::Overloaded => results.set(out, index, ForwardResult::Overloaded),
-                DeferReason::NeedsOtherSlots => {
-                    results.set(out, index, ForwardResult::NeedsOtherSlots)
-                }
-                DeferReason::Full => results.set(out, index, ForwardResult::Again),
+            match reason.final_result() {
+                Some(result) => results.set(out, index, result),
+                None => pending.push(index, &commands.requests[request.bytes.clone()], reason),
             }
         }
         // The slots of a malformed request are not known, so that no later one may run.
@@ -527,6 +520,19 @@ impl FrameHeader {
         }
         results.set_tick(out, commands.next_tick(node));
         (pending, answer_hold)
+    }
+}
+
+impl DeferReason {
+    /// Returns what the sender is told at once, or `None` if the command is tried again on this node.
+    fn final_result(self) -> Option<ForwardResult<'static>> {
+        match self {
+            Self::Unavailable(_) | Self::NeedsOffload => None,
+            Self::NotOwner => Some(ForwardResult::NotOwner),
+            Self::Overloaded => Some(ForwardResult::Overloaded),
+            Self::NeedsOtherSlots => Some(ForwardResult::NeedsOtherSlots),
+            Self::Full => Some(ForwardResult::Again),
+        }
     }
 }
 

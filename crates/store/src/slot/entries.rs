@@ -306,8 +306,8 @@ impl Entries<'_> {
     fn live_after_expiry(&mut self, now: UnixMillis, index: usize) -> Option<usize> {
         let is_expired = self.tables.get(index)?.is_expired(now);
         let key = self.tables.get(index)?.key();
-        // The effects of an intent fit only the entry as it is now.
-        if self.metadata.stage() == ExportStage::Complete || self.is_locked(key, false) {
+        // The effects of an intent fit only the entry as it is now, and a script that has read the key must find it again.
+        if self.metadata.stage() == ExportStage::Complete || self.is_locked(key, true) {
             // The entry stays, but readers see a change.
             self.stamp(Some(key));
             return (!is_expired).then_some(index);

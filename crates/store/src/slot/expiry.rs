@@ -206,7 +206,7 @@ impl Entries<'_> {
         let fields = entry.next_field_deadline();
         let has_passed = |deadline: Option<UnixMillis>| deadline.is_some_and(|at| at <= now);
         if (has_passed(own) || has_passed(fields))
-            && (self.shared.is_hidden(entry.db()) || self.is_locked(entry.key(), false))
+            && (self.shared.is_hidden(entry.db()) || self.is_locked(entry.key(), true))
         {
             return Some((UnixMillis(now.0 + HIDDEN_DELAY_MS), entry.allocated_bytes()));
         }

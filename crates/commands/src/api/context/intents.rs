@@ -30,6 +30,16 @@ impl<'a> Context<'a> {
         &mut self.locked
     }
 
+    /// Confines the next part of a transaction to the slot of `key`, at the time of that slot's workspace if it has one.
+    pub(crate) fn enter_part(&mut self, key: &[u8]) -> Outcome {
+        self.scope = Some(self.db.slot_of(key));
+        if !self.nested()?.workspace_times.is_empty() {
+            let index = self.index(key);
+            self.now = self.nested()?.workspace_times[index];
+        }
+        Ok(())
+    }
+
     /// Runs commands that are on trial in the workspaces of their transaction.
     pub(super) fn in_workspaces(
         &mut self,
@@ -38,6 +48,7 @@ impl<'a> Context<'a> {
     ) -> Outcome {
         let writes = matches!(mode, CallMode::Write { .. });
         self.now = workspaces.iter().map(|it| it.now).fold(self.now, Ord::min);
+        self.nested()?.workspace_times = workspaces.iter().map(|it| it.now).collect();
         for key in keys.iter().filter(|_| *mode != CallMode::Committed) {
             let index = self.index(key);
             workspaces[index].install(&mut self.locked[index], self.db, key, writes && *is_single);

@@ -184,6 +184,8 @@ pub(crate) struct NestedState<'a> {
     pub(crate) ignores_oom: bool,
     /// The keys that an interactive transaction may have changed.
     pub(crate) written_keys: BTreeSet<Vec<u8>>,
+    /// For a step of an interactive transaction, the time of its workspace in each locked slot.
+    pub(super) workspace_times: Vec<annulet_store::UnixMillis>,
 }
 
 impl NestedState<'_> {
@@ -271,6 +273,7 @@ impl<'a> Context<'a> {
             write_refusal: supervisor.write_refusal(&self.locked),
             ignores_oom: false,
             written_keys: BTreeSet::new(),
+            workspace_times: Vec::new(),
         };
         let earlier = self.events.as_ref().map(|events| (events.list.len(), events.changes.len()));
         let mut nested = Context {

@@ -82,7 +82,7 @@ impl OwnerCalls {
         let mut part = BytesMut::with_capacity(128);
         // The statistics count the command at the coordinator.
         part.put_u8(CONTINUATION);
-        write_request(&mut part, words.into_iter());
+        write_request(&mut part, words);
         self.add_part(key, &part);
     }
 

@@ -1,6 +1,6 @@
 //! MSET key value [key value ...]
 //!
-//! Sets several keys to strings, whatever they held. Atomic when all keys live on one node, else per slot.
+//! Sets several keys to strings, whatever they held.
 //!
 //! > MSET one 1 two 2
 //! OK

@@ -1,7 +1,7 @@
 //! MSETEX numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT seconds | PXAT milliseconds | KEEPTTL]
 //!
-//! Sets several keys to strings, with a deadline as in SET. It sets all keys and returns 1, or none and returns 0; so the keys must
-//! be in one slot. `NX`: only when none of the keys exists; `XX`: only when all do.
+//! Sets several keys to strings, with a deadline as in SET. It sets all keys and returns 1, or none and returns 0.
+//! `NX`: only when none of the keys exists; `XX`: only when all do.
 //!
 //! > MSETEX 2 {job}:1 new {job}:2 new NX EX 100
 //! (integer) 1

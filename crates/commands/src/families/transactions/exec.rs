@@ -89,7 +89,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         };
         let Ok(Progress::Request { .. }) = parser.parse(request) else { return Err(malformed()) };
         let args = parser.args(request);
-        cx.scope = Some(cx.db().slot_of(key));
+        cx.enter_part(key)?;
         table.call(cx, resolve_checked(table, args)?, args, is_recorded, reply)?;
     }
     Ok(())

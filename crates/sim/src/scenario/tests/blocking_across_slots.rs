@@ -51,6 +51,24 @@ fn a_client_that_has_gone_or_was_unblocked_takes_no_element() {
 }
 
 #[test]
+fn a_client_that_is_closed_during_its_first_try_gets_no_error() {
+    let [entry, first, second] = cluster::start();
+    let key = &second.key();
+    second.call(["RPUSH", key, "job"]).is(1);
+    let mut client = entry.connect();
+    let id = client.call("CLIENT ID").integer();
+    let trap = Trap::set(entry, second, "BLPOP");
+    client.send(["BLPOP", &first.key(), key, "0"]);
+    let pop = trap.wait();
+    let mut killer = entry.connect();
+    killer.send(format!("CLIENT KILL ID {id}"));
+    run_for(Duration::from_millis(10));
+    pop.release();
+    client.closes();
+    second.call(["LPOP", key]).is("job");
+}
+
+#[test]
 fn a_client_goes_on_waiting_through_a_migration_and_a_failover() {
     let [entry, first, second, _, _] = cluster::with().replicas(1).start();
     let [a, b] = &[first, second].map(Node::key);

@@ -121,6 +121,40 @@ fn a_script_that_runs_again_publishes_once() {
 }
 
 #[test]
+fn time_stands_still_for_each_key_that_a_script_has_used() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
+    let late =
+        &key_in(|slot| cluster::holders(slot)[0] == first && slot != Slot::of_key(a.as_bytes()));
+    first.call(["SET", a, "5", "PX", "30"]).ok();
+    let script = "redis.call('EXISTS', ARGV[1]) redis.call('INCR', ARGV[2]) local count = redis.call('INCR', ARGV[1]) \
+        redis.call('MSETEX', 2, ARGV[1], 1, ARGV[3], 1, 'PX', 20) return {count, redis.call('PTTL', ARGV[1]), redis.call('PTTL', ARGV[3])}";
+    let mut client = entry.connect();
+    let trap = Trap::set(entry, second, "INCR");
+    client.send(["EVAL", script, "0", a, b, late]);
+    let call = trap.wait();
+    run_for(Duration::from_millis(50));
+    first.call(["GET", a]).is(NIL);
+    call.release();
+    client.read().is([6, 20, 20]);
+}
+
+#[test]
+fn the_events_of_each_key_keep_their_order() {
+    let [entry, _] = cluster::start();
+    cluster::config_set("notify-keyspace-events", "KA");
+    let mut subscriber = entry.connect();
+    subscriber.call("PSUBSCRIBE __keyspace*").succeeds();
+    let script = "local keys = {} for i = 1, 12 do keys[i] = i redis.call('SET', i, 1) end return redis.call('DEL', unpack(keys))";
+    entry.call(["EVAL", script, "0"]).is(12);
+    let mut seen = std::collections::BTreeSet::new();
+    for _ in 0..24 {
+        let event = subscriber.read();
+        event.item(3).is(if seen.insert(event.item(2).text()) { "set" } else { "del" });
+    }
+}
+
+#[test]
 fn a_script_that_fails_keeps_its_earlier_writes() {
     let [entry, owner] = cluster::start();
     let [a, b] = &[owner, entry].map(Node::key);

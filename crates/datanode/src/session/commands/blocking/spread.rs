@@ -67,13 +67,19 @@ pub(super) async fn poll(
                 return Ok(WaitOutcome::Reply(done.into()));
             }
             Err(error @ Error::Indeterminate { .. }) => return Err(error),
-            Err(_) if has_waited && cancellation.is_cancelled() => return Ok(WaitOutcome::NotRun),
+            Err(_) if has_gone(shared) || has_waited && cancellation.is_cancelled() => {
+                return Ok(WaitOutcome::NotRun);
+            }
             Err(error) if has_waited && PASSING_ERRORS.contains(&&*error.code()) => {
                 return Ok(WaitOutcome::NotRun);
             }
             Err(error) => return Err(error),
         }
     }
+}
+
+fn has_gone(shared: &ConnectionState) -> bool {
+    shared.is_abandoned() || shared.client.is_closing()
 }
 
 /// Runs the command once without waiting. It takes no element for a client that has gone, or whose wait has been cancelled.
@@ -86,11 +92,8 @@ async fn take(
     let shared = Rc::clone(shared);
     // The task of the command is dropped when its client leaves.
     let transaction = tokio::task::spawn_local(async move {
-        let is_wanted = || {
-            !shared.is_abandoned()
-                && !shared.client.is_closing()
-                && cancellation.as_ref().is_none_or(|it| !it.is_cancelled())
-        };
+        let is_wanted =
+            || !has_gone(&shared) && cancellation.as_ref().is_none_or(|it| !it.is_cancelled());
         let split = SplitRequest { head, args: args.as_args() };
         let report = RefCell::default();
         let reply =

@@ -40,7 +40,7 @@ use crate::util::time_slice::TimeSlice;
 /// A transaction counts as slow if an owner has a longer reply for it, in bytes.
 const FAST_REPLY_BYTES_MAX: u64 = 1024 * 1024;
 
-/// How often an attempt renews its workspaces.
+/// How often an attempt renews its workspaces. A node that does not answer makes that twice as long.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WORKSPACE_LEASE_MS / 5);
 
 /// The attempts of one interactive transaction.
@@ -129,14 +129,14 @@ impl Coordinator<'_, '_> {
                 };
                 let suspension = running.resume(answer.take()).await;
                 // Only the time that the transaction spends waiting counts towards its timeout.
-                self.transaction.retry.postpone(clock::boot_millis() - progress_ms);
+                let previous_ms = std::mem::replace(&mut progress_ms, clock::boot_millis());
+                self.transaction.retry.postpone(progress_ms - previous_ms);
                 let request = match suspension {
                     Suspension::Yield(request) => request,
                     Suspension::Return(result) => break result,
                 };
                 written_bytes += request.args.as_args().iter().map(<[u8]>::len).sum::<usize>();
                 self.transaction.allow_for(written_bytes);
-                progress_ms = clock::boot_millis();
                 answer = match request.mode {
                     None => Some(read_all_slots(shared, request).await),
                     Some(mode) => self.execute(attempt, (request, mode), &mut commands).await?,
@@ -303,10 +303,8 @@ async fn renew(
     attempt: &CommitAttempt,
     offloaded: Option<&OffloadedCall>,
 ) -> Infallible {
-    let mut next = tokio::time::Instant::now();
     loop {
-        next += RENEWAL_INTERVAL;
-        tokio::time::sleep_until(next).await;
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
         let renewal = if offloaded.is_some_and(OffloadedCall::replies_busy) {
             Renewal::BusyScript
         } else {
@@ -315,9 +313,7 @@ async fn renew(
         shared.node.slots.transactions.renew(attempt.id, renewal);
         let request =
             RenewWorkspaces { origin: attempt.id.origin, number: attempt.id.number, renewal };
-        let _ =
-            tokio::time::timeout_at(next + RENEWAL_INTERVAL, shared.peers().broadcast(&request))
-                .await;
+        let _ = tokio::time::timeout(RENEWAL_INTERVAL, shared.peers().broadcast(&request)).await;
     }
 }
 
