@@ -91,12 +91,19 @@ fn move_every_type(cluster: &Cluster, route: &[u8]) {
     let same = Value::error("ERR source and destination objects are the same");
     assert_eq!(client.call(&["MOVE", "text", "0"]), same);
     assert_eq!(client.call(&["MOVE", "text", "16"]), Value::error("ERR DB index is out of range"));
-    client.call(&["MULTI"]);
-    assert!(client.call(&["MOVE", "text", "1"]).text().contains("transaction"));
-    assert!(client.call(&["EXEC"]).text().starts_with("EXECABORT"));
-    let script =
-        client.call(&["EVAL", "return redis.call('COPY', 'text', 'text', 'DB', 1)", "1", "text"]);
-    assert!(script.text().contains("a transaction or a script"), "{script:?}");
+    let replies = client.pipeline(&[
+        vec!["MULTI"],
+        vec!["SET", "new", "v"],
+        vec!["MOVE", "new", "1"],
+        vec!["EXEC"],
+    ]);
+    assert_eq!(replies[3], Value::Array(vec![Value::ok(), Value::Integer(1)]));
+    client.select(1);
+    let script = "return {redis.call('COPY', 'new', 'new', 'DB', 0), redis.call('GET', 'new')}";
+    assert_eq!(
+        client.call(&["EVAL", script, "1", "new"]),
+        Value::Array(vec![Value::Integer(1), Value::bulk("v")])
+    );
 }
 
 #[test]

@@ -319,7 +319,9 @@ impl Supervisor for NodeSupervisor<'_> {
     }
 
     fn fetched_bytes_max(&self) -> usize {
-        (self.node.memory.budget.request_bytes_max() as usize).min(FETCHED_BYTES_MAX)
+        (self.node.memory.budget.request_bytes_max() as usize)
+            .min(self.node.clients.buffer_bytes_max() / 2)
+            .min(FETCHED_BYTES_MAX)
     }
 
     fn inspect_channels(&self, command: PubSub, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
