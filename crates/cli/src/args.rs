@@ -147,7 +147,7 @@ pub(crate) struct InitArgs {
     /// The IP address or DNS name of each machine. A cluster needs three machines to survive the loss of one
     #[arg(required = true, value_name = "HOST")]
     pub(crate) hosts: Vec<String>,
-    /// The databases to spread over all machines: 0 if database 0 is a cache, or none if it must behave like a single Redis [default: ask]
+    /// The databases to spread over all machines: numbers with commas, none or all [default: 0]
     #[arg(long, value_name = "LIST")]
     pub(crate) sharded_databases: Option<ShardedDatabases>,
     /// Let a full machine evict any key of a sharded database (allkeys-lru), and not only keys with an expiry time

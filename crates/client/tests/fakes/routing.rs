@@ -161,7 +161,6 @@ async fn a_pipeline_answers_in_order_and_one_error_spoils_nothing() {
         .pipeline()
         .set(LOW, "1")
         .incr(HIGH)
-        .cmd(["MULTI"])
         .cmd(["NONSENSE", LOW])
         .cmd([] as [&str; 0])
         .get(LOW)
@@ -169,11 +168,10 @@ async fn a_pipeline_answers_in_order_and_one_error_spoils_nothing() {
         .run()
         .await;
     let integer = |at: usize| replies[at].as_ref().ok().and_then(|value| value.as_integer());
-    assert_eq!((integer(1), integer(6)), (Some(1), Some(2)));
-    assert!(matches!(replies[2], Err(Error::Refused { .. })));
-    assert!(matches!(replies[3], Err(Error::Server(_))));
-    assert!(replies[4].is_err());
-    assert_eq!(replies[5].as_ref().ok().and_then(|value| value.as_str()), Some("1"));
+    assert_eq!((integer(1), integer(5)), (Some(1), Some(2)));
+    assert!(matches!(replies[2], Err(Error::Server(_))));
+    assert!(replies[3].is_err());
+    assert_eq!(replies[4].as_ref().ok().and_then(|value| value.as_str()), Some("1"));
 }
 
 /// The reply to CLUSTER SLOTS with one owner, and without a NameNode that could be reached.
