@@ -27,5 +27,6 @@ class ReplySplitter:
 def called(command):
     """The command that one of the scripts in `arguments` calls, or the command itself."""
     is_script = command[0].upper() in (b"EVAL", b"EVAL_RO", b"EVALSHA", b"EVALSHA_RO")
-    is_caller = is_script and len(command) > 3 and command[2] in (b"0", b"1") and (b"unpack(ARGV)" in command[1] or len(command[1]) == SHA1_DIGITS)
+    has_arguments = is_script and len(command) > 3 and command[2] in (b"0", b"1")
+    is_caller = has_arguments and (b"unpack(ARGV)" in command[1] or len(command[1]) == SHA1_DIGITS)
     return is_caller and command[3 + int(command[2]):] or command

@@ -1,6 +1,4 @@
 """The scenarios of scripts/checks/rdb in which an import must not harm its source."""
-import random
-import signal
 import socket
 
 from ..processes import free_port

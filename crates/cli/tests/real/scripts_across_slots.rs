@@ -69,7 +69,7 @@ fn only_the_keys_of_a_busy_script_are_busy_and_a_kill_through_any_node_frees_the
 }
 
 #[test]
-fn a_full_owner_refuses_only_the_first_write_of_a_script() {
+fn a_full_owner_refuses_a_whole_script_unless_that_begins_with_a_deletion() {
     let cluster = Cluster::start(2);
     let [entry, full] = cluster.ports()[..] else { panic!("two nodes") };
     let keys = key_of_each(&cluster);
@@ -80,8 +80,14 @@ fn a_full_owner_refuses_only_the_first_write_of_a_script() {
         Value::ok()
     );
     let script = "redis.call('INCR', ARGV[1]) return redis.call('INCR', ARGV[2])";
-    assert!(has_code(&client.call(&["EVAL", script, "0", &keys[&full], &keys[&entry]]), "OOM "));
-    assert_eq!(client.call(&["EXISTS", &keys[&full], &keys[&entry]]), Value::Integer(0));
+    for [first, second] in [[full, entry], [entry, full]] {
+        assert!(has_code(
+            &client.call(&["EVAL", script, "0", &keys[&first], &keys[&second]]),
+            "OOM "
+        ));
+        assert_eq!(client.call(&["EXISTS", &keys[&full], &keys[&entry]]), Value::Integer(0));
+    }
+    let script = &format!("redis.call('DEL', ARGV[1]) {script}");
     assert_eq!(client.call(&["EVAL", script, "0", &keys[&entry], &keys[&full]]), Value::Integer(1));
 }
 
