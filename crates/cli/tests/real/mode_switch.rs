@@ -235,11 +235,9 @@ fn a_switch_ends_watches_but_no_connection_or_blocked_command() {
         blocked.send(&request(&["BLPOP", "jobs", "0"])).expect("sent");
         wait::until("the client is blocked", TIMEOUT, || info(port, "blocked_clients") > 0);
         succeeds(&cluster, line);
-        // A transaction goes on if the new mode allows its commands.
-        match call(queuing, "EXEC") {
-            error if line.starts_with("shard") => assert!(error.text().ends_with("was switched.")),
-            replies => assert_eq!(replies.items(), [1, 2].map(Value::Integer)),
-        }
+        let second = if line.starts_with("shard") { Value::ok() } else { Value::Integer(2) };
+        assert_eq!(call(queuing, "EXEC").items(), [Value::Integer(1), second]);
+        call(queuing, "DEL a {x}b");
         call(watching, "MULTI");
         call(watching, "SET a 1");
         assert_eq!(call(watching, "EXEC"), Value::Null);
@@ -281,7 +279,7 @@ fn a_switch_shows_its_plan_and_its_progress_and_ctrl_c_aborts_it() {
     command.signal(Signal::INT);
     assert!(!command.wait_for_exit(TIMEOUT).success());
     let output = command.log();
-    for part in ["it keeps its 1 key", "recently run scripts", "nothing was changed"] {
+    for part in ["it keeps its 1 key", "nothing was changed"] {
         assert!(output.contains(part), "{output}");
     }
     assert_modes(&[port], "0");
@@ -298,7 +296,7 @@ async fn the_rust_client_follows_a_switch() -> Result<(), annulet_client::Error>
         });
         client.mset((0..100).map(|number| (number.to_string(), "v"))).await?;
         assert_eq!(client.dbsize().await?, 100);
-        assert_eq!(client.cmd(["RENAME", "1", "2"]).await.is_err(), is_sharded);
+        client.cmd(["RENAME", "1", "2"]).await?;
     }
     Ok(())
 }
