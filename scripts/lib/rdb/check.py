@@ -23,7 +23,7 @@ def lacking_commands(setup):
     source.pipeline([["SWAPDB", 0, 1]] * 2)
     expect(re.findall(r"^  (\S+) \((.*?)\)", check(setup, url), re.MULTILINE), [("SWAPDB", "2 calls")])
     source.query("ACL", "SETUSER", "check", "-info")
-    setup.run("import", "--check", url, fails_with=["INFO"])
+    setup.run("import", "--check", url, fails_with=["NOPERM"])
 
 
 def check_cluster(setup, nodes):

@@ -83,12 +83,11 @@ fn oom_errors_count_at_the_full_node_and_not_at_the_node_that_forwards_them() {
         );
     }
     // When status counts this key, it has a heartbeat that the forwarder has sent after the errors.
-    let keys = cluster.ask("STATUS")["keys"].as_u64().expect("a number");
     assert_eq!(
         Client::connect(forwarder).call(&["SET", &key_of_each(&cluster)[&forwarder], "v"]),
         Value::ok()
     );
-    wait::until("the key is counted", PATIENCE, || cluster.ask("STATUS")["keys"] == keys + 1);
+    wait::until("the key is counted", PATIENCE, || cluster.ask("STATUS")["keys"]["count"] == 2);
     let warnings = cluster.ask("STATUS")["warnings"].to_string();
     assert!(!warnings.contains(&format!("{} was full", address(forwarder))), "{warnings}");
 }
