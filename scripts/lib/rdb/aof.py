@@ -87,10 +87,14 @@ def append_only_faults(setup):
     (setup.folder / "torn.aof").write_bytes(base.read_bytes() + whole[:9])
     expect("restored 2 keys" in setup.run("restore", "torn.aof", "--flush"), True)
 
+    increment.write_bytes(encode("RPUSH list 2 1") + encode("RENAME list renamed") + encode("SORT renamed BY w* ALPHA STORE sorted"))
+    setup.run("restore", directory, "--flush")
+    expect(setup.connect().query("LLEN", "sorted"), 2)
+
     before = data.content([setup.port])
     for content, error in [(whole + bytes(9), f"damaged at byte {len(whole)}"), (encode("SWAPDB 0 1"), "no SWAPDB"),
-                           (encode("RENAME a b"), "annulet unshard 0"), (encode("CONFIG SET requirepass x"), "no such command"),
-                           (encode("SORT a BY w* STORE {a}b"), "annulet unshard 0"), (encode("XADD s IDMP p 1 1-0 a b"), "XADD IDMP"),
+                           (encode("CONFIG SET requirepass x"), "no such command"),
+                           (encode("XADD s IDMP p 1 1-0 a b"), "XADD IDMP"),
                            (encode("NOSUCH a"), "no such command"), (encode("JSON.SET j $ 1"), "--skip-unsupported")]:
         increment.write_bytes(content)
         setup.run("restore", directory, "--flush", fails_with=[error])
