@@ -400,7 +400,10 @@ impl Entries<'_> {
         match self.metadata.stage() {
             ExportStage::None => {}
             ExportStage::Running => self.log_effect(effect),
-            ExportStage::Complete => debug_assert!(false, "{effect:?} after the end of the export"),
+            // A read replays the drafts of its workspace, and the rollback removes them.
+            ExportStage::Complete => {
+                debug_assert!(self.metadata.is_on_trial(), "{effect:?} after the end of the export")
+            }
         }
     }
 

@@ -345,6 +345,10 @@ impl SlotMetadata {
         self.set_observer(PERSISTENT, true);
     }
 
+    pub(crate) fn is_on_trial(&self) -> bool {
+        self.observers & ON_TRIAL != 0
+    }
+
     pub(crate) fn set_on_trial(&mut self, is_on_trial: bool) {
         self.set_observer(ON_TRIAL, is_on_trial);
     }

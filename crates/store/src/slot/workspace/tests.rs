@@ -77,6 +77,19 @@ fn writes_are_seen_in_their_workspace_at_once_and_in_the_slot_after_the_commit()
 }
 
 #[test]
+fn a_read_sees_its_workspace_in_a_slot_that_is_frozen_for_a_migration() {
+    let keyspace = Keyspace::new(1, |_| ());
+    let mut guard = keyspace.lock(Slot::of_key(KEY));
+    let entries = &mut guard.entries();
+    let mut workspace = workspace();
+    execute(entries, &mut workspace, (true, true), |it| push(it, b"new"));
+    entries.start_export();
+    entries.complete_export();
+    assert_eq!(execute(entries, &mut workspace, (false, false), |_| ()), 1);
+    assert_eq!(length(entries), 0);
+}
+
+#[test]
 fn a_workspace_that_is_dropped_leaves_nothing() {
     let keyspace = Keyspace::new(1, |_| ());
     let mut guard = keyspace.lock(Slot::of_key(KEY));
