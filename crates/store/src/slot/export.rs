@@ -400,10 +400,7 @@ impl Entries<'_> {
         match self.metadata.stage() {
             ExportStage::None => {}
             ExportStage::Running => self.log_effect(effect),
-            // A read replays the drafts of its workspace, and the rollback removes them.
-            ExportStage::Complete => {
-                debug_assert!(self.metadata.is_on_trial(), "{effect:?} after the end of the export")
-            }
+            ExportStage::Complete => debug_assert!(self.metadata.is_on_trial(), "{effect:?}"),
         }
     }
 

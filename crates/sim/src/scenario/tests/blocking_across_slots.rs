@@ -69,6 +69,20 @@ fn a_client_that_is_closed_during_its_first_try_gets_no_error() {
 }
 
 #[test]
+fn a_client_goes_on_if_its_database_is_unsharded_during_its_first_try() {
+    let [entry, owner] = cluster::start();
+    let [a, b] = &[entry, owner].map(Node::key);
+    let mut client = entry.connect();
+    let trap = Trap::set(entry, owner, "FWD");
+    client.send(["BLPOP", a, b, "0"]);
+    let probe = trap.wait();
+    NAMENODE.call("UNSHARD 0 FLUSH").succeeds();
+    probe.release();
+    entry.call(["RPUSH", b, "job"]).is(1);
+    client.read().is([b, "job"]);
+}
+
+#[test]
 fn a_client_goes_on_waiting_through_a_migration_and_a_failover() {
     let [entry, first, second, _, _] = cluster::with().replicas(1).start();
     let [a, b] = &[first, second].map(Node::key);
