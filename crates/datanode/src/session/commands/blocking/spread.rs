@@ -28,7 +28,7 @@ use crate::util::encode;
 use crate::util::notify::Cancellation;
 
 /// A client that is blocked already goes on waiting after these errors, as it does in one slot.
-const PASSING_ERRORS: [&str; 4] = ["BUSY", "NOREPLICAS", "MISCONF", "TRYAGAIN"];
+const PASSING_ERRORS: [&str; 3] = ["BUSY", "NOREPLICAS", "MISCONF"];
 
 /// Lets the command wait for the budget of `turn`, and runs it whenever one of its keys may have an element.
 pub(super) async fn poll(
@@ -42,7 +42,10 @@ pub(super) async fn poll(
     let began_ms = clock::boot_millis();
     let mut has_waited = turn.has_waited;
     if !has_waited && matches!(head.spec.run, Run::Blocking(BlockingSpec { pin: Some(_), .. })) {
-        args = pin(shared, head, args).await?;
+        args = match pin(shared, head, args).await {
+            Err(error) if is_retried(&error) => return Ok(WaitOutcome::NotRun),
+            pinned => pinned?,
+        };
     }
     loop {
         if has_waited {
@@ -70,12 +73,19 @@ pub(super) async fn poll(
             Err(_) if has_gone(shared) || has_waited && cancellation.is_cancelled() => {
                 return Ok(WaitOutcome::NotRun);
             }
-            Err(error) if has_waited && PASSING_ERRORS.contains(&&*error.code()) => {
+            Err(error)
+                if is_retried(&error) || has_waited && PASSING_ERRORS.contains(&&*error.code()) =>
+            {
                 return Ok(WaitOutcome::NotRun);
             }
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Returns whether the caller tries again after an error, until its timeout. The database may have got its other mode, for example.
+fn is_retried(error: &Error) -> bool {
+    error.code() == "TRYAGAIN"
 }
 
 fn has_gone(shared: &ConnectionState) -> bool {
