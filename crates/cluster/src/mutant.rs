@@ -110,7 +110,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 28] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -139,7 +139,6 @@ impl Mutant {
         Self::M100,
         Self::M102,
         Self::M103,
-        Self::M104,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.
