@@ -148,6 +148,8 @@ struct EvictionState {
     has_skipped: AtomicBool,
     /// If that round has met only keys with read leases, this is the boot time in milliseconds by which those leases end.
     leased_until_ms: AtomicU64,
+    /// After eviction has run out of keys, the bytes that writes have to evict before [keys count as plentiful](Memory::may_evict_ahead) again.
+    unproven_bytes: AtomicU64,
 }
 
 impl EvictionState {
@@ -159,6 +161,7 @@ impl EvictionState {
             backoff_policy: AtomicU8::new(policy as u8),
             has_skipped: AtomicBool::new(false),
             leased_until_ms: AtomicU64::new(0),
+            unproven_bytes: AtomicU64::new(0),
         }
     }
 }

@@ -322,6 +322,12 @@ impl Spec {
         self.flags.contains(Flags::FLUSH)
     }
 
+    /// Returns whether the command takes its first key, or an element of it, to another key.
+    pub fn is_move(&self) -> bool {
+        use super::events::EventRule::{ListMove, Move, Rename, SetMove};
+        matches!(self.extras.events, Rename | Move | ListMove | SetMove)
+    }
+
     /// Returns whether a batch of parsed requests must end after this one.
     pub const fn ends_batch(&self) -> bool {
         self.flags.contains(Flags::ENDS_BATCH)

@@ -9,6 +9,7 @@ use std::sync::{Arc, mpsc};
 use annulet_commands::{Context, OwnerAnswer, OwnerRequest};
 use annulet_net::task;
 use annulet_resp::{Error, Reply};
+use annulet_store::UnixMillis;
 use bytes::BytesMut;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult};
@@ -83,13 +84,13 @@ pub(crate) async fn admit(
 }
 
 impl<'w> InteractiveRun<'w> {
-    /// Prepares the commands of a call that has been [admitted](admit). Only a slow call has `offloaded`.
+    /// Prepares the commands of a call that has been [admitted](admit). Only a slow call has `offloaded`. The commands take `now` for the time.
     ///
     /// # Errors
     /// When there is no memory for a stack.
     pub(crate) fn new(
         (node, worker): (&Arc<Node>, &'w Worker),
-        call: &Arc<OwnedCall>,
+        (call, now): (&Arc<OwnedCall>, UnixMillis),
         offloaded: Option<Arc<OffloadedCall>>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Self, Error> {
@@ -100,7 +101,7 @@ impl<'w> InteractiveRun<'w> {
         let work = move |owners: &dyn Fn(OwnerRequest) -> Option<OwnerAnswer>| {
             let _permit = permit;
             let ended = || Err(Error::other("ERR the attempt has ended"));
-            run(&node, &call, offloaded, &|request| owners(request).unwrap_or_else(ended))
+            run(&node, (&call, now), offloaded, &|request| owners(request).unwrap_or_else(ended))
         };
         let stack = if needs_thread {
             let (answers, answered) = mpsc::channel();
@@ -159,7 +160,7 @@ impl Drop for InteractiveRun<'_> {
 
 fn run(
     node: &Node,
-    call: &OwnedCall,
+    (call, now): (&OwnedCall, UnixMillis),
     offloaded: Option<Arc<OffloadedCall>>,
     owners: &dyn Fn(OwnerRequest) -> OwnerAnswer,
 ) -> InteractiveResult {
@@ -167,7 +168,7 @@ fn run(
     let reply = &mut Reply::new(&mut out, call.head.version);
     let call = &call.call();
     let mut invocation = Invocation { offloaded: offloaded.as_deref(), ..Invocation::new(node) };
-    let context = &mut Context::new(call.now, call.db, []);
+    let context = &mut Context::new(now, call.db, []);
     context.set_limits(&node.memory.commands);
     match &offloaded {
         // SCRIPT KILL finds it there.

@@ -180,6 +180,11 @@ fn requester(
     if !known.all(is_intact) && !mutant::is(Mutant::M104) {
         return Err(LockRefusal::Step(StepRefusal::Denied));
     }
+    // A later call may have missed a key with the same deadline (R41).
+    let mut own = guards.iter().filter_map(|it| it.workspace(attempt.id));
+    if own.any(|it| it.is_outdated(call.now)) {
+        return Err(LockRefusal::Step(StepRefusal::Expired));
+    }
     let has_command = call.step.is_some_and(|it| it.slots().is_none());
     Ok(has_command.then_some((LockRequester::Holder, attempt.arrival, Some(attempt.id))))
 }

@@ -47,8 +47,8 @@ pub(super) fn run(
             outcome?;
         }
         Step::Await { .. } => reply.ok(),
-        Step::Execute { attempt, mode, .. } => {
-            workspaces::execute(invocation, (call, *attempt, *mode), context, reply)?
+        Step::Execute { attempt, mode, time, .. } => {
+            workspaces::execute(invocation, (call, *attempt, *mode, *time), context, reply)?
         }
         Step::Prepare { attempt, workspaces, .. } if !workspaces.is_empty() => {
             workspaces::prepare(invocation, (call, attempt), context)?;

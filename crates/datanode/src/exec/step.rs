@@ -6,7 +6,7 @@
 //! prepare = 2 attempt reply-bytes-max workspaces
 //! decide  = 3 attempt reply-bytes-max workspaces participants
 //! finish  = (4 | 5 | 6) attempt slots       ASK, APPLY and RELEASE
-//! execute = 7 attempt reply-bytes-max workspaces mode
+//! execute = 7 attempt reply-bytes-max workspaces mode time lead-ms       both are 0 without a fixed time
 //! ```
 //!
 //! The numbers are LEB128. A list of slots is a length in bytes, and two bytes for each slot in ascending order.
@@ -14,8 +14,8 @@
 use annulet_commands::CallMode;
 use annulet_resp::Error;
 use annulet_ring::Slot;
-use annulet_store::CommitAttempt;
 use annulet_store::varint::{ByteReader, put_number};
+use annulet_store::{CommitAttempt, UnixMillis};
 
 /// The first word of the error that stands for a [`StepRefusal`].
 const REFUSAL_CODE: &str = "STEP";
@@ -38,7 +38,13 @@ pub(crate) enum Step {
     /// Waits until the command could run as PREPARE, and does not run it.
     Await { arrival: u64 },
     /// Locks the keys of the command, and runs it in the attempt's workspaces. Those of the slots in `workspaces` must exist already.
-    Execute { attempt: CommitAttempt, reply_bytes_max: u64, workspaces: Vec<Slot>, mode: CallMode },
+    Execute {
+        attempt: CommitAttempt,
+        reply_bytes_max: u64,
+        workspaces: Vec<Slot>,
+        mode: CallMode,
+        time: Option<FixedTime>,
+    },
     /// Runs the command on trial, and stores an intent in each of its slots. An interactive transaction has `workspaces` in place of a command.
     Prepare { attempt: CommitAttempt, reply_bytes_max: u64, workspaces: Vec<Slot> },
     /// Runs the command or applies the `workspaces`, and stores the decision in the anchor.
@@ -50,6 +56,22 @@ pub(crate) enum Step {
     },
     /// Works on the records that an attempt has in `slots`. The command is only a placeholder.
     Finish { action: FinishAction, attempt: CommitAttempt, slots: Vec<Slot> },
+}
+
+/// A time in the near future at which all commands of an attempt see their keys. The attempt waits for it before it commits (R41).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FixedTime {
+    pub(crate) at: UnixMillis,
+    /// For how many more milliseconds the coordinator waits.
+    pub(crate) lead_ms: u64,
+}
+
+impl FixedTime {
+    /// Returns the time for an owner whose clock shows `now`. If the coordinator's clock is wrong, that is still a time which the owner's
+    /// clock reaches before the commit.
+    pub(super) fn for_owner(self, now: UnixMillis) -> UnixMillis {
+        self.at.clamp(now, UnixMillis(now.0.saturating_add(self.lead_ms)))
+    }
 }
 
 /// The steps that nothing may refuse, because they end the locks of an attempt (R35).
@@ -69,6 +91,8 @@ pub(crate) enum StepRefusal {
     Conflict(Slot),
     /// The attempt can no longer be decided, or has lost a workspace.
     Denied,
+    /// A key or a field that the attempt has seen has expired since.
+    Expired,
     /// DECIDE has named several slots that have change records.
     NeedsIntents,
     /// The reply would have this many bytes, which exceeds the limit of the step.
@@ -160,9 +184,11 @@ impl Step {
                 put_head(&mut out, 3, attempt, *reply_bytes_max, workspaces);
                 put_slots(&mut out, participants);
             }
-            Self::Execute { attempt, reply_bytes_max, workspaces, mode } => {
+            Self::Execute { attempt, reply_bytes_max, workspaces, mode, time } => {
                 put_head(&mut out, 7, attempt, *reply_bytes_max, workspaces);
                 out.extend(MODES.iter().position(|it| it == mode).map(|it| it as u8));
+                let numbers = time.map_or([0, 0], |it| [it.at.0, it.lead_ms]);
+                numbers.into_iter().for_each(|it| put_number(&mut out, it));
             }
             Self::Finish { action, attempt, slots } => {
                 out.push(*action as u8);
@@ -196,6 +222,11 @@ impl Step {
                         reply_bytes_max,
                         workspaces,
                         mode: *MODES.get(reader.number()? as usize)?,
+                        time: Some(FixedTime {
+                            at: UnixMillis(reader.number()?),
+                            lead_ms: reader.number()?,
+                        })
+                        .filter(|it| it.at.0 > 0),
                     },
                 }
             }
@@ -217,6 +248,7 @@ impl From<StepRefusal> for Error {
             StepRefusal::Changed => ("changed", 0),
             StepRefusal::Conflict(slot) => ("conflict", slot.get().into()),
             StepRefusal::Denied => ("denied", 0),
+            StepRefusal::Expired => ("expired", 0),
             StepRefusal::NeedsIntents => ("intents", 0),
             StepRefusal::TooLarge(bytes) => ("large", bytes),
         };
@@ -238,6 +270,7 @@ impl StepRefusal {
             "changed" => Some(Self::Changed),
             "conflict" => Slot::new(number.parse().ok()?).map(Self::Conflict),
             "denied" => Some(Self::Denied),
+            "expired" => Some(Self::Expired),
             "intents" => Some(Self::NeedsIntents),
             "large" => number.parse().ok().map(Self::TooLarge),
             _ => None,
@@ -282,6 +315,7 @@ mod tests {
                 reply_bytes_max: 9,
                 workspaces: vec![anchor],
                 mode: CallMode::Write { ignores_oom: true },
+                time: Some(FixedTime { at: UnixMillis(100), lead_ms: 5 }),
             },
             Step::Prepare { attempt, reply_bytes_max: 4096, workspaces: Vec::new() },
             Step::Decide {

@@ -1,4 +1,4 @@
-//! The owner's part of WAIT, WAITAOF and MOVE: it counts the replicas that have its writes.
+//! The owner's part of WAIT, WAITAOF and moves: it counts the replicas that have its writes.
 
 use std::time::Duration;
 

@@ -13,6 +13,7 @@ use super::call::{Call, disk_error, no_replicas};
 use super::invocation::Invocation;
 use super::key_locks::wake_queue;
 use super::messages;
+use super::step::FixedTime;
 use super::supervisor::{self, RunMode};
 use crate::durability::log_queue::LogQueue;
 
@@ -22,25 +23,32 @@ const FAST_EFFECTS_BYTES_MAX: usize = 256 * 1024;
 /// Runs EXECUTE. After an error, the workspaces have gained no lock and no write.
 pub(super) fn execute(
     invocation: &mut Invocation<'_>,
-    (call, attempt, mode): (&Call<'_>, CommitAttempt, CallMode),
+    (call, attempt, mode, time): (&Call<'_>, CommitAttempt, CallMode, Option<FixedTime>),
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let mut trial = Trial { mode, is_single: call.keys().len() == 1, ..Trial::default() };
     let mut needs_keys = false;
+    let now = time.map_or(call.now, |it| it.for_owner(call.now));
     // Outside the ledger, the locks of a workspace do not keep its own keys from expiring.
     for entries in context.slots() {
         let workspace = entries.take_workspace(attempt.id);
-        let workspace = workspace.unwrap_or_else(|| Workspace::new(attempt, call.now));
+        let workspace = workspace.unwrap_or_else(|| Workspace::new(attempt, now));
         needs_keys |= !workspace.record.effects.is_empty() || entries.spilled_bytes() > 0;
         trial.workspaces.push(workspace);
     }
-    // Only earlier writes and spilled values leave something to install.
-    if needs_keys {
-        visit_keys(&CommandTable, call.spec, call.args, |key, _, _| trial.keys.push(key.to_vec()));
-        trial.keys.sort_unstable();
-        trial.keys.dedup();
-    }
+    let slots = context.slots();
+    visit_keys(&CommandTable, call.spec, call.args, |key, _, _| {
+        // Only earlier writes and spilled values leave something to install.
+        trial.keys.extend(needs_keys.then(|| key.to_vec()));
+        if time.is_none()
+            && let Ok(index) = slots.binary_search_by_key(&call.db.slot_of(key), Entries::slot)
+        {
+            trial.workspaces[index].note_deadline(&slots[index], call.db, key);
+        }
+    });
+    trial.keys.sort_unstable();
+    trial.keys.dedup();
     let outcome = supervisor::run(invocation, call, context, reply, RunMode::Trial(&mut trial));
     if outcome.is_ok() {
         let locks = take(&mut invocation.deferred.get_or_insert_default().locks);

@@ -24,6 +24,20 @@ impl Memory {
         self.evictions.iter().any(|it| clock::boot_millis() < it.leased_until_ms.load(Relaxed))
     }
 
+    /// Returns whether evicting ahead of the writes can keep memory free. On a node that is full of unevictable keys it cannot. It would
+    /// only take each new key with an expiry time at once, such as the lock of a job, although the node is below its limit.
+    pub(crate) fn may_evict_ahead(&self) -> bool {
+        let usage = self.unsettled_usage();
+        let [sharded, unsharded] = DbKind::ALL.map(|kind| {
+            let unproven_bytes = &self.evictions[kind as usize].unproven_bytes;
+            if usage.excess_bytes(kind, policy::SPILL.of(usage.max)) == 0 {
+                unproven_bytes.store(0, Relaxed);
+            }
+            usage.evicts(kind) && unproven_bytes.load(Relaxed) == 0
+        });
+        sharded || unsharded
+    }
+
     /// Evicts some entries towards a limit of `target` bytes, from the larger kind of database if possible. False: no key has to be
     /// evicted, or none can be.
     pub(crate) fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
@@ -60,7 +74,13 @@ impl Memory {
         }
         let _pending = self.mark_evictions_pending();
         let round = self.select_and_evict(&mut evictor, rule, bytes, lock);
-        // A successful round stores nothing, because a write on another thread may be about to read why its own round has failed.
+        // Only a hint, so a race with the reclaimer does no harm.
+        let unproven_bytes = match round.is_exhausted && !round.has_skipped {
+            true => policy::EVICTION.margin(self.max()),
+            false => eviction.unproven_bytes.load(Relaxed).saturating_sub(round.bytes),
+        };
+        eviction.unproven_bytes.store(unproven_bytes, Relaxed);
+        // A successful round stores nothing else, because a write on another thread may be about to read why its own round has failed.
         if round.is_exhausted {
             let now_ms = clock::boot_millis();
             // To find nothing takes long: all slots are examined.

@@ -144,7 +144,7 @@ pub(crate) struct Facts {
     /// The bytes that the limit tends to: `maxmemory`, raised for the copy of a database.
     pub(crate) goal: u64,
     pub(crate) machine: Machine,
-    /// Whether clients have lately added to the keys, or the limit is falling.
+    /// Whether clients have lately added to the keys, or the limit is falling, and there are enough keys to evict.
     pub(crate) are_keys_wanted: bool,
     /// Whether slots have replicas. The owners of this node's replicas then evict their shares of its excess.
     pub(crate) is_replicated: bool,

@@ -123,7 +123,8 @@ impl Reclaimer<'_> {
         if self.written_bytes > before && !is_internal && !was_internal {
             self.wanted_until_ms = now_ms + WANTED_MS;
         }
-        memory.are_keys_wanted.store(now_ms < self.wanted_until_ms, Relaxed);
+        let may_evict_ahead = memory.may_evict_ahead();
+        memory.are_keys_wanted.store(may_evict_ahead && now_ms < self.wanted_until_ms, Relaxed);
         memory.update_budget(|inputs| inputs.key_bytes = memory.counted_bytes());
         self.written_bytes != before
     }

@@ -20,6 +20,7 @@ mod memory;
 mod migration_faults;
 mod mode_switch;
 mod monitor;
+mod moves;
 mod namenode_outage;
 mod near_cache;
 mod notifications;

@@ -28,6 +28,8 @@ pub struct Workspace {
     pub record: LedgerRecord,
     /// The time at which all commands of the workspace see its keys.
     pub now: UnixMillis,
+    /// The earliest [noted](Self::note_deadline) deadline.
+    first_deadline: Option<UnixMillis>,
     /// When its latest command ran, in milliseconds since boot.
     pub used_ms: u64,
     drafts: BTreeMap<(Db, Box<[u8]>), Draft>,
@@ -57,6 +59,7 @@ impl Workspace {
                 effects: Vec::new(),
             },
             now,
+            first_deadline: None,
             used_ms: 0,
             drafts: BTreeMap::new(),
             installed: Vec::new(),
@@ -80,6 +83,20 @@ impl Workspace {
                 self.record.locks.insert(index, lock);
             }
         }
+    }
+
+    /// Notes when a key of the next command, or a field of its hash, expires.
+    pub fn note_deadline(&mut self, entries: &Entries<'_>, db: Db, key: &[u8]) {
+        let entry = entries.find(db, key).and_then(|index| entries.tables.get(index));
+        if let Some(entry) = entry.filter(|it| it.may_expire() && !it.is_expired(self.now)) {
+            let deadlines = [self.first_deadline, entry.expires_at(), entry.next_field_deadline()];
+            self.first_deadline = deadlines.into_iter().flatten().min();
+        }
+    }
+
+    /// Returns whether a [noted](Self::note_deadline) deadline has passed, so that the commands have seen something that is gone by `now`.
+    pub fn is_outdated(&self, now: UnixMillis) -> bool {
+        self.first_deadline.is_some_and(|deadline| deadline <= now)
     }
 
     /// Gives a key in `entries`, which must be on trial, the state of its draft. Call it once for each key of the next command.

@@ -5,6 +5,7 @@
 //! After the decision, nothing can refuse the transaction.
 
 mod attempt;
+mod durability;
 pub(crate) mod interactive;
 
 use std::cell::RefCell;
@@ -62,6 +63,8 @@ enum Obstacle {
     Blocked(Vec<usize>, Option<WaitReason>),
     /// A reply needs room for this many bytes.
     TooLarge(usize),
+    /// Something that an interactive transaction has seen has expired since.
+    Expired,
     /// The transaction has adjusted itself, and can try again at once.
     Adjusted,
 }
@@ -99,6 +102,8 @@ struct Transaction<'a, 'r> {
     is_direct: bool,
     /// Whether the transaction has waited for an owner. It then no longer avoids one that is overdue.
     has_waited: bool,
+    /// Whether APPLY removes the original of what DECIDE stores, so that the decision has to be [durable](durability) first (R42).
+    is_move: bool,
 }
 
 impl<'a, 'r> Transaction<'a, 'r> {
@@ -125,6 +130,7 @@ impl<'a, 'r> Transaction<'a, 'r> {
             },
             is_direct: !node.durability.replication.is_enabled() && node.durability.log().is_none(),
             has_waited: false,
+            is_move: false,
         }
     }
 
@@ -189,7 +195,7 @@ pub(super) async fn run(
                 transaction.reply_bytes_max = u64::MAX;
                 transaction.retry.renew();
             }
-            Some(Obstacle::Adjusted) => transaction.retry.renew(),
+            Some(Obstacle::Adjusted | Obstacle::Expired) => transaction.retry.renew(),
         }
         stats::add(&state.restarts, 1);
     }

@@ -121,22 +121,63 @@ fn a_script_that_runs_again_publishes_once() {
 }
 
 #[test]
-fn time_stands_still_for_each_key_that_a_script_has_used() {
+fn a_script_sees_keys_and_fields_with_one_deadline_expire_together() {
     let [entry, first, second] = cluster::start();
     let [a, b] = &[first, second].map(Node::key);
-    let late =
-        &key_in(|slot| cluster::holders(slot)[0] == first && slot != Slot::of_key(a.as_bytes()));
+    let script = "return {redis.call('HLEN', ARGV[1]), redis.call('HLEN', ARGV[2])}";
+    for (name, fields) in [("PEXPIREAT", ""), ("HPEXPIREAT", " FIELDS 1 f")] {
+        let deadline = unix_millis(first) + 30;
+        for key in [a, b] {
+            entry.call(["HSET", key, "f", "v"]).is(1);
+            entry.call(format!("{name} {key} {deadline}{fields}")).succeeds();
+        }
+        let mut client = entry.connect();
+        let trap = Trap::set(entry, second, "HLEN");
+        client.send(["EVAL", script, "0", a, b]);
+        let call = trap.wait();
+        run_for(Duration::from_millis(50));
+        call.release();
+        client.read().is([0, 0]);
+    }
+}
+
+fn unix_millis(node: Node) -> i64 {
+    let script = "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000";
+    node.call(["EVAL", script, "0"]).integer()
+}
+
+#[test]
+fn a_script_ends_although_its_keys_expire_all_the_time() {
+    const KEYS: i64 = 600;
+    let [entry, owner] = cluster::start();
+    let [a, b] = &[owner, entry].map(Node::key);
+    // Each pair lives for two milliseconds longer than the one before it.
+    let fill = "for n = 1, ARGV[3] do for i = 1, 2 do redis.call('SET', '{' .. ARGV[i] .. '}' .. n, 1, 'PXAT', ARGV[4] + 2 * n) end end";
+    let start = unix_millis(entry) + 10_000;
+    entry.call(["EVAL", fill, "0", a, b, &KEYS.to_string(), &start.to_string()]).is(NIL);
+    run_for(Duration::from_millis((start - unix_millis(entry)) as u64));
+    let script = "local counts = {0, 0} for i = 1, 2 do for n = 1, ARGV[3], 10 do local keys = {} \
+        for m = n, n + 9 do keys[#keys + 1] = '{' .. ARGV[i] .. '}' .. m end \
+        counts[i] = counts[i] + redis.call('EXISTS', unpack(keys)) end end return counts";
+    let counts = entry.call(["EVAL", script, "0", b, a, &KEYS.to_string()]);
+    let count = counts.item(0).integer();
+    counts.item(1).is(count);
+    assert!(0 < count && count < KEYS, "{count}");
+    // The script has not seen the future.
+    assert!(unix_millis(entry) >= start + 2 * (KEYS - count));
+}
+
+#[test]
+fn the_wrong_clock_of_the_clients_node_expires_no_key_of_a_script() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
     first.call(["SET", a, "5", "PX", "30"]).ok();
-    let script = "redis.call('EXISTS', ARGV[1]) redis.call('INCR', ARGV[2]) local count = redis.call('INCR', ARGV[1]) \
-        redis.call('MSETEX', 2, ARGV[1], 1, ARGV[3], 1, 'PX', 20) return {count, redis.call('PTTL', ARGV[1]), redis.call('PTTL', ARGV[3])}";
-    let mut client = entry.connect();
-    let trap = Trap::set(entry, second, "INCR");
-    client.send(["EVAL", script, "0", a, b, late]);
-    let call = trap.wait();
+    second.call(["SET", b, "5", "EX", "60"]).ok();
+    entry.set_clock_error(3600);
+    let (mut client, call) = hold_second_call(entry, [first, second]);
     run_for(Duration::from_millis(50));
-    first.call(["GET", a]).is(NIL);
     call.release();
-    client.read().is([6, 20, 20]);
+    client.read().is([1, 6]);
 }
 
 #[test]
@@ -186,50 +227,4 @@ fn a_script_across_nodes_survives_a_loss_of_power() {
     nodes.into_iter().for_each(Node::start);
     cluster::settle();
     owner.call(["MGET", a, b]).is(["1", "1"]);
-}
-
-#[test]
-fn a_key_that_moves_is_in_one_database_whenever_a_node_fails() {
-    let nodes: [Node; 5] = cluster::with().replicas(1).start();
-    for is_moved in [false, true] {
-        let target = cluster::database_owner(UNSHARDED);
-        let source = nodes.into_iter().find(|it| *it != target && it.is_running()).unwrap();
-        let key = &source.key();
-        let mut client = source.connect();
-        client.call(["SET", key, "v"]).ok();
-        let trap = Trap::set_after(is_moved.into(), source, target, "*step");
-        client.send(format!("MOVE {key} {UNSHARDED}"));
-        let frame = trap.wait();
-        source.kill();
-        frame.cut();
-        let counts =
-            [SHARDED, UNSHARDED].map(|db| target.connect().select(db).call(["DEL", key]).integer());
-        assert_eq!(counts, [i64::from(!is_moved), i64::from(is_moved)]);
-        cluster::settle();
-    }
-}
-
-#[test]
-fn a_key_or_a_field_that_expires_during_a_move_causes_no_error() {
-    let [_, _, _] = cluster::start();
-    let [source, target] = [UNSHARDED, 2].map(cluster::database_owner);
-    let mut mover = source.connect().select(UNSHARDED);
-    for (key, write, remains) in [
-        ("string", "SET string v PX 50", 0),
-        ("emptied", "HSETEX emptied PX 50 FIELDS 1 f v", 0),
-        ("hash", "HSETEX hash PX 50 FIELDS 1 f v", 1),
-    ] {
-        if remains == 1 {
-            mover.call(["HSET", key, "stays", "v"]).is(1);
-        }
-        mover.call(write).succeeds();
-        let trap = Trap::set(source, target, "*move-to");
-        mover.send(["MOVE", key, "2"]);
-        let copy = trap.wait();
-        run_for(Duration::from_millis(200));
-        copy.release();
-        mover.read().succeeds();
-        mover.call(["EXISTS", key]).is(0);
-        target.connect().select(2).call(["EXISTS", key]).is(remains);
-    }
 }

@@ -62,3 +62,28 @@ fn writes_go_on_although_holes_that_nothing_closes_fill_the_whole_machine() {
     write(node, 300..400);
     assert!(node.info("used_memory") > 7 * MB);
 }
+
+#[test]
+fn a_node_that_is_nearly_full_of_jobs_keeps_their_locks_and_later_makes_room_ahead_for_a_cache() {
+    let [node] =
+        cluster::with().setting("maxmemory", "16000000").setting("compression", "false").start();
+    let mut client = node.connect();
+    let mut jobs = 0;
+    while node.info("used_memory") < 15_600_000 {
+        write(node, jobs..jobs + 1);
+        jobs += 1;
+    }
+    run_for(Duration::from_millis(200));
+    for lock in 0..20 {
+        client.call(format!("SET lock:{lock} 1 EX 60")).ok();
+        run_for(Duration::from_millis(100));
+    }
+    assert_eq!(node.info("evicted_keys"), 0);
+
+    // The node stays above the level of eviction all the time.
+    for entry in 0..100 {
+        client.call(["SET", &format!("entry:{entry}"), &"x".repeat(100_000), "EX", "60"]).ok();
+        client.call(format!("DEL key:{}", entry / 2)).succeeds();
+    }
+    wait_until("the node has made room ahead", || node.info("used_memory") <= 15_500_000);
+}

@@ -50,7 +50,7 @@ fn waitaof_syncs_the_copies_of_the_written_slots_and_counts_them() {
 
 #[test]
 fn a_key_that_moves_to_an_unsharded_database_and_back_survives_a_power_loss_of_each_target() {
-    cluster::with().data_dirs().setting("fsync", "always").start::<2>();
+    cluster::with().data_dirs().setting("fsync", "no").start::<2>();
     let [database_owner, key_owner] = cluster::nodes_by_database_role();
     let key = &key_owner.key();
     key_owner.call(["SET", key, "value"]).ok();

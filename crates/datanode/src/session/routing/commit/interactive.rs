@@ -3,6 +3,9 @@
 //! That is a script, or a command such as RENAME with keys in several slots, or a MULTI that has one of those. Its
 //! [commands](crate::exec::interactive) run on this node, and each of their calls is an EXECUTE. The workspaces are then committed like the
 //! parts of any other transaction. After an obstacle the attempt releases its locks, and the commands run again from the start.
+//!
+//! Time stands still for the commands (R41). Usually nothing that they have seen expires before the commit, and then any moment fits their
+//! results. Otherwise they run again at a [fixed time](FixedTime), which has to lie ahead, because the owners keep no expired keys.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,14 +21,14 @@ use annulet_commands::{
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply};
 use annulet_ring::Slot;
-use annulet_store::CommitAttempt;
+use annulet_store::{CommitAttempt, UnixMillis};
 use bytes::BytesMut;
 
 use super::attempt::release;
-use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction};
+use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction, durability};
 use crate::exec::call::{OwnedCall, RequestHead};
 use crate::exec::interactive::{self, InteractiveResult, InteractiveRun, Suspension};
-use crate::exec::step::Step;
+use crate::exec::step::{FixedTime, Step};
 use crate::peer::requests::RenewWorkspaces;
 use crate::peer::scripts;
 use crate::session::connection::state::ConnectionState;
@@ -53,6 +56,12 @@ struct Coordinator<'a, 'r> {
     leftovers: BTreeSet<Slot>,
     /// The slots in which the current attempt has a workspace, each with whether it has written there.
     workspaces: BTreeMap<Slot, bool>,
+    /// When the commands of the current attempt began, in milliseconds since boot.
+    began_ms: u64,
+    /// How far the time of each attempt lies ahead of its beginning, in milliseconds. `None` while the transaction needs no fixed time.
+    lead_ms: Option<u64>,
+    /// The time of the commands of the current attempt.
+    time: UnixMillis,
 }
 
 /// Runs a request as an interactive transaction, and returns its reply. The statistics of its last attempt are stored in `report`. The
@@ -85,6 +94,9 @@ pub(crate) async fn run(
         is_slow: false,
         leftovers: BTreeSet::new(),
         workspaces: BTreeMap::new(),
+        began_ms: 0,
+        lead_ms: None,
+        time: UnixMillis(0),
     };
     let state = &shared.node.slots.transactions;
     let outcome = loop {
@@ -111,9 +123,11 @@ impl Coordinator<'_, '_> {
         let mut progress_ms = clock::boot_millis();
         let permit = interactive::admit(&shared.node, &shared.worker, self.is_slow).await;
         let offloaded = self.is_slow.then(|| Arc::new(OffloadedCall::new(Some(self.call.head.db))));
+        self.began_ms = clock::boot_millis();
+        self.time = UnixMillis(clock::unix_millis() + self.lead_ms.unwrap_or(0));
         let commands = InteractiveRun::new(
             (&shared.node, &shared.worker),
-            &self.call,
+            (&self.call, self.time),
             offloaded.clone(),
             permit,
         )?;
@@ -171,6 +185,7 @@ impl Coordinator<'_, '_> {
         let spec = if mode == CallMode::Read { &READ_PARTS } else { &EXEC };
         let split = SplitRequest { head: RequestHead { spec, db, version }, args: args.as_args() };
         let parts = &Parts::of(&split);
+        let time = self.fixed_time();
         let Self { transaction, workspaces, .. } = self;
         let mut attempt = transaction.plan(parts, (*header, Arc::clone(view)), 0);
         let sender = transaction.sender;
@@ -183,6 +198,7 @@ impl Coordinator<'_, '_> {
                 reply_bytes_max,
                 workspaces: parts.slots_of(known),
                 mode,
+                time,
             }
         };
         let give_up = || {
@@ -227,20 +243,36 @@ impl Coordinator<'_, '_> {
                 self.become_slow();
                 return Ok(None);
             }
-            Ok(_) if !is_wanted() => return Err(Error::other("ERR the client has gone")),
             Ok(reply) => reply,
             Err(error) => {
                 report.replace(own_report);
                 return Err(error);
             }
         };
+        if let Some(FixedTime { lead_ms, .. }) = self.fixed_time() {
+            if lead_ms == 0 {
+                // The last calls may have come too late.
+                self.release(*header);
+                self.lengthen_lead();
+                return Ok(None);
+            }
+            tokio::time::sleep(Duration::from_millis(lead_ms)).await;
+            self.transaction.retry.postpone(lead_ms);
+        }
+        if !is_wanted() {
+            return Err(Error::other("ERR the client has gone"));
+        }
+        let RequestHead { spec, db, .. } = self.call.head;
+        let source = spec.is_move().then(|| db.slot_of(self.call.args.as_args().at(1)));
         let mut slots: Vec<_> = std::mem::take(&mut self.workspaces).into_iter().collect();
-        slots.sort_by_key(|(_, is_written)| !is_written);
+        slots.sort_by_key(|&(slot, is_written)| (!is_written, Some(slot) == source));
         // The messages need an anchor, whose owner publishes them.
         let written = slots.partition_point(|it| it.1).max(usize::from(!messages.is_empty()));
         if written > 0 {
             self.transaction.shared.writes.include_all_slots();
         }
+        self.transaction.is_move =
+            source.is_some() && written > 1 && durability::may_lag(&self.transaction.shared.node);
         let args = OwnedArgs::from_iter([COMMIT_STEP.name.as_bytes(), &messages]);
         let split = SplitRequest {
             head: RequestHead { spec: &COMMIT_STEP, ..self.call.head },
@@ -275,10 +307,23 @@ impl Coordinator<'_, '_> {
                 }
             }
             Obstacle::TooLarge(_) => self.become_slow(),
+            Obstacle::Expired => self.lengthen_lead(),
             Obstacle::Adjusted => {}
         }
         self.transaction.retry.renew();
         Ok(())
+    }
+
+    /// Returns the time of the current attempt if it is fixed, with the part of its lead that is left.
+    fn fixed_time(&self) -> Option<FixedTime> {
+        let left_ms = self.time.0.saturating_sub(clock::unix_millis());
+        // The clock may have been set back.
+        self.lead_ms.map(|lead_ms| FixedTime { at: self.time, lead_ms: left_ms.min(lead_ms) })
+    }
+
+    /// Gives later attempts a fixed time, and twice as long to get there as the current one has taken.
+    fn lengthen_lead(&mut self) {
+        self.lead_ms = Some(2 * (clock::boot_millis() - self.began_ms + 1));
     }
 
     fn become_slow(&mut self) {
