@@ -16,6 +16,7 @@
 //!
 //! - `server` receives the frames of a link. `pubsub_sender` sends pub/sub messages, and `steps` the steps of commits.
 //! - `forwarded` runs the commands that another node has forwarded.
+//! - `durability` waits for the replicas and the disks of a slot.
 //! - `requests` has all other requests as serde types, and the code that sends them to members or to owners.
 //! - `link` has the frames, the handshake and the sending side of a link.
 //!
@@ -28,6 +29,7 @@
 //! - A blocking command takes no element after its client has got an error.
 //! - The sender gets exactly one final outcome for each request: a reply, "did not run", or "may have run".
 
+pub(crate) mod durability;
 mod forwarded;
 mod link;
 pub(crate) mod pubsub_sender;

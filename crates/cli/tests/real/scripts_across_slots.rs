@@ -97,7 +97,12 @@ fn a_node_that_refuses_large_jobs_still_takes_the_small_writes_of_workers() {
     let client = &mut Client::connect(cluster.ports()[0]);
     let job = "x".repeat(50_000);
     assert!((0..1000).any(|_| client.call(&["RPUSH", "jobs", &job]).is_error()));
-    assert_eq!(client.call(&["HSET", "worker", "state", "busy"]), Value::Integer(1));
+    for job in 0..1000 {
+        assert_eq!(
+            client.call(&["RPUSH", "events", &format!("{job:200}")]),
+            Value::Integer(job + 1)
+        );
+    }
 }
 
 #[test]

@@ -303,8 +303,14 @@ mod tests {
     fn steps_and_refusals_are_read_as_they_were_written() {
         let anchor = Slot::new(7).unwrap();
         let id = TransactionId { origin: u64::MAX, number: 300 };
-        let attempt =
-            CommitAttempt { id, topology: 9, arrival: 1 << 60, anchor, patience_ms: 1200 };
+        let attempt = CommitAttempt {
+            id,
+            topology: 9,
+            arrival: 1 << 60,
+            anchor,
+            patience_ms: 1200,
+            is_move: false,
+        };
         let slots = vec![Slot::FIRST, anchor];
         let mut all = Vec::new();
         for step in [

@@ -33,7 +33,8 @@ pub(super) fn execute(
     // Outside the ledger, the locks of a workspace do not keep its own keys from expiring.
     for entries in context.slots() {
         let workspace = entries.take_workspace(attempt.id);
-        let workspace = workspace.unwrap_or_else(|| Workspace::new(attempt, now));
+        let mut workspace = workspace.unwrap_or_else(|| Workspace::new(attempt, now));
+        workspace.has_fixed_time = time.is_some();
         needs_keys |= !workspace.record.effects.is_empty() || entries.spilled_bytes() > 0;
         trial.workspaces.push(workspace);
     }
@@ -41,9 +42,7 @@ pub(super) fn execute(
     visit_keys(&CommandTable, call.spec, call.args, |key, _, _| {
         // Only earlier writes and spilled values leave something to install.
         trial.keys.extend(needs_keys.then(|| key.to_vec()));
-        if time.is_none()
-            && let Ok(index) = slots.binary_search_by_key(&call.db.slot_of(key), Entries::slot)
-        {
+        if let Ok(index) = slots.binary_search_by_key(&call.db.slot_of(key), Entries::slot) {
             trial.workspaces[index].note_deadline(&slots[index], call.db, key);
         }
     });

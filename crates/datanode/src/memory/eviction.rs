@@ -28,14 +28,16 @@ impl Memory {
     /// only take each new key with an expiry time at once, such as the lock of a job, although the node is below its limit.
     pub(crate) fn may_evict_ahead(&self) -> bool {
         let usage = self.unsettled_usage();
-        let [sharded, unsharded] = DbKind::ALL.map(|kind| {
+        let mut may_evict = None;
+        for kind in DbKind::ALL {
             let unproven_bytes = &self.evictions[kind as usize].unproven_bytes;
             if usage.excess_bytes(kind, policy::SPILL.of(usage.max)) == 0 {
                 unproven_bytes.store(0, Relaxed);
+            } else if usage.evicts(kind) {
+                *may_evict.get_or_insert(false) |= unproven_bytes.load(Relaxed) == 0;
             }
-            usage.evicts(kind) && unproven_bytes.load(Relaxed) == 0
-        });
-        sharded || unsharded
+        }
+        may_evict.unwrap_or(true)
     }
 
     /// Evicts some entries towards a limit of `target` bytes, from the larger kind of database if possible. False: no key has to be

@@ -33,13 +33,16 @@ impl Memory {
     /// Returns the limit in bytes up to which a request is admitted.
     ///
     /// Unless every key may be evicted, the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
-    /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
+    /// are refused while the smaller writes of its workers still fit, which they need to finish jobs. It counts a few more times while that
+    /// is little memory, because one node may keep the lists and the events for the jobs of all nodes.
     fn limit_for(&self, db: Db, request: Option<Args<'_>>, usage: MemoryUsage) -> u64 {
         let max = request.map_or(usage.max, |it| spill::admission_limit(self, it, usage.max));
         if usage.policy(db.kind()).rule().is_some_and(|rule| !rule.volatile_only) {
             return max;
         }
-        max - (2 * request.map_or(0, request_bytes) as u64).min(policy::RECLAIM.margin(max))
+        let bytes = request.map_or(0, request_bytes) as u64;
+        let margin = 2 * bytes + (8 * bytes).min(policy::RESERVE.of(max));
+        max - margin.min(policy::RECLAIM.margin(max))
     }
 
     /// Returns whether the reclaimer is about to drop kept copies. No key is evicted, and no write is refused, for their memory.

@@ -11,9 +11,11 @@ use annulet_ring::Slot;
 use annulet_store::{CommitAttempt, Db};
 use bytes::BytesMut;
 
+use super::durability;
 use super::link::client::PeerLinks;
 use super::link::exchange::{PeerResponse, PendingResponse, exchange};
 use super::link::wire::forward::ForwardRequest;
+use super::requests::Peers;
 use super::requests::scripts::fetch_and_offload;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::key_locks::Wakeups;
@@ -211,11 +213,22 @@ impl StepSender<'_> {
         outcome
     }
 
-    /// Sends ASK once. Returns the decision, or `None` if the attempt has none and never will.
+    /// Sends ASK. Returns the decision, or `None` if the attempt has none and never will. The decision of a move is durable then (R42).
     ///
     /// # Errors
     /// Why the anchor has not answered.
     pub(crate) async fn ask(self, attempt: &CommitAttempt) -> Result<Option<Decision>, WaitReason> {
+        if attempt.is_move {
+            if self.ask_once(attempt).await?.is_none() {
+                return Ok(None);
+            }
+            // The wait covers the decision, unless a failure has undone that meanwhile. The second ASK would show it.
+            durability::wait(self.node, Peers::new(self.node, self.worker), attempt.anchor).await?;
+        }
+        self.ask_once(attempt).await
+    }
+
+    async fn ask_once(self, attempt: &CommitAttempt) -> Result<Option<Decision>, WaitReason> {
         let (_, sent) = self.send_finish(FinishAction::Ask, attempt, &[attempt.anchor]).remove(0);
         let reply = confirmed(self.outcome(sent).await)?;
         if reply == b"$-1\r\n"[..] {

@@ -83,7 +83,7 @@ async fn examine(
         });
         let own_intents = slots.iter().filter(|slot| **slot != attempt.anchor).count();
         intents += own_intents as u64;
-        let due_ms = state.seen_ms + attempt.patience_ms;
+        let due_ms = state.seen_ms + u64::from(attempt.patience_ms);
         if own_intents > 0 && !state.is_known.get() && now_ms >= due_ms + REPORTED_AFTER_MS {
             silent_anchor = Some(attempt.anchor);
         }

@@ -34,7 +34,9 @@ pub struct CommitAttempt {
     /// The slot that stores the decision.
     pub anchor: Slot,
     /// For how many milliseconds other nodes leave the attempt to its origin.
-    pub patience_ms: u64,
+    pub patience_ms: u32,
+    /// Whether the intents remove the original of what the anchor stores. They are then applied only when the decision is durable.
+    pub is_move: bool,
 }
 
 /// A shared or an exclusive lock on one key, or on all keys of a slot.
@@ -103,18 +105,24 @@ impl CommitAttempt {
         put_number(out, self.topology);
         out.extend_from_slice(&self.arrival.to_le_bytes());
         put_number(out, self.anchor.get().into());
-        put_number(out, self.patience_ms);
+        put_number(out, u64::from(self.is_move) << 32 | u64::from(self.patience_ms));
     }
 
     /// Reads an encoded attempt. Returns `None` if the bytes are malformed.
     pub fn decode(reader: &mut ByteReader<'_>) -> Option<Self> {
         let origin = u64::from_le_bytes(reader.array()?);
+        let id = TransactionId { origin, number: reader.number()? };
+        let topology = reader.number()?;
+        let arrival = u64::from_le_bytes(reader.array()?);
+        let anchor = Slot::new(reader.number()?.try_into().ok()?)?;
+        let last = reader.number()?;
         Some(Self {
-            id: TransactionId { origin, number: reader.number()? },
-            topology: reader.number()?,
-            arrival: u64::from_le_bytes(reader.array()?),
-            anchor: Slot::new(reader.number()?.try_into().ok()?)?,
-            patience_ms: reader.number()?,
+            id,
+            topology,
+            arrival,
+            anchor,
+            patience_ms: last as u32,
+            is_move: last >> 32 != 0,
         })
     }
 }

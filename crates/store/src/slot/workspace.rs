@@ -28,6 +28,8 @@ pub struct Workspace {
     pub record: LedgerRecord,
     /// The time at which all commands of the workspace see its keys.
     pub now: UnixMillis,
+    /// Whether `now` is the time of the whole transaction, so that later deadlines do not matter.
+    pub has_fixed_time: bool,
     /// The earliest [noted](Self::note_deadline) deadline.
     first_deadline: Option<UnixMillis>,
     /// When its latest command ran, in milliseconds since boot.
@@ -59,6 +61,7 @@ impl Workspace {
                 effects: Vec::new(),
             },
             now,
+            has_fixed_time: false,
             first_deadline: None,
             used_ms: 0,
             drafts: BTreeMap::new(),
@@ -85,7 +88,7 @@ impl Workspace {
         }
     }
 
-    /// Notes when a key of the next command, or a field of its hash, expires.
+    /// Notes when a key that the transaction uses, or a field of its hash, expires.
     pub fn note_deadline(&mut self, entries: &Entries<'_>, db: Db, key: &[u8]) {
         let entry = entries.find(db, key).and_then(|index| entries.tables.get(index));
         if let Some(entry) = entry.filter(|it| it.may_expire() && !it.is_expired(self.now)) {
@@ -96,7 +99,7 @@ impl Workspace {
 
     /// Returns whether a [noted](Self::note_deadline) deadline has passed, so that the commands have seen something that is gone by `now`.
     pub fn is_outdated(&self, now: UnixMillis) -> bool {
-        self.first_deadline.is_some_and(|deadline| deadline <= now)
+        !self.has_fixed_time && self.first_deadline.is_some_and(|deadline| deadline <= now)
     }
 
     /// Gives a key in `entries`, which must be on trial, the state of its draft. Call it once for each key of the next command.
@@ -136,6 +139,7 @@ impl Workspace {
         self.draft_bytes += grown_bytes.unwrap_or(0) as usize;
         for effect in Effect::decode(effects).flatten() {
             let Some((db, key)) = effect.identity() else { continue };
+            self.note_deadline(entries, db, key);
             let draft = self.drafts.entry((db, key.into())).or_insert_with(|| {
                 self.draft_bytes += DRAFT_BYTES + key.len();
                 Draft::Effects(Vec::new())

@@ -136,7 +136,14 @@ fn an_intent_removes_a_key_whose_value_is_unreadable_and_applies_its_other_effec
     node.spill(entries);
     node.store.remove(&[entries.spilled(db(0), &key(0)).unwrap().id()]).unwrap();
     let id = TransactionId { origin: 1, number: 1 };
-    let attempt = CommitAttempt { id, topology: 1, arrival: 1, anchor: slot(), patience_ms: 1 };
+    let attempt = CommitAttempt {
+        id,
+        topology: 1,
+        arrival: 1,
+        anchor: slot(),
+        patience_ms: 1,
+        is_move: false,
+    };
     let locks = [KeyLock::new(None, true)].into();
     let payload = Vec::new();
     entries.open_ledger_record(LedgerRecord { attempt, is_slow: false, locks, payload, effects });

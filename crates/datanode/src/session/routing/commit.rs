@@ -5,7 +5,6 @@
 //! After the decision, nothing can refuse the transaction.
 
 mod attempt;
-mod durability;
 pub(crate) mod interactive;
 
 use std::cell::RefCell;
@@ -102,8 +101,6 @@ struct Transaction<'a, 'r> {
     is_direct: bool,
     /// Whether the transaction has waited for an owner. It then no longer avoids one that is overdue.
     has_waited: bool,
-    /// Whether APPLY removes the original of what DECIDE stores, so that the decision has to be [durable](durability) first (R42).
-    is_move: bool,
 }
 
 impl<'a, 'r> Transaction<'a, 'r> {
@@ -130,7 +127,6 @@ impl<'a, 'r> Transaction<'a, 'r> {
             },
             is_direct: !node.durability.replication.is_enabled() && node.durability.log().is_none(),
             has_waited: false,
-            is_move: false,
         }
     }
 

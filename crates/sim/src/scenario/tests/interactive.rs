@@ -141,6 +141,21 @@ fn a_script_sees_keys_and_fields_with_one_deadline_expire_together() {
     }
 }
 
+#[test]
+fn keys_that_a_script_writes_with_one_deadline_exist_together() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
+    let script = "local time = redis.call('TIME') local deadline = math.floor(time[1] * 1000 + time[2] / 1000) + 30 \
+        for i = 1, 2 do redis.call('SET', ARGV[i], 1, 'PXAT', string.format('%d', deadline)) end return redis.call('EXISTS', ARGV[1], ARGV[2])";
+    let mut client = entry.connect();
+    let trap = Trap::set(entry, second, "PXAT");
+    client.send(["EVAL", script, "0", a, b]);
+    let call = trap.wait();
+    run_for(Duration::from_millis(50));
+    call.release();
+    client.read().is(2);
+}
+
 fn unix_millis(node: Node) -> i64 {
     let script = "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000";
     node.call(["EVAL", script, "0"]).integer()

@@ -67,6 +67,7 @@ fn writes_go_on_although_holes_that_nothing_closes_fill_the_whole_machine() {
 fn a_node_that_is_nearly_full_of_jobs_keeps_their_locks_and_later_makes_room_ahead_for_a_cache() {
     let [node] =
         cluster::with().setting("maxmemory", "16000000").setting("compression", "false").start();
+    cluster::config_set("maxmemory-policy", "volatile-lru");
     let mut client = node.connect();
     let mut jobs = 0;
     while node.info("used_memory") < 15_600_000 {

@@ -28,6 +28,25 @@ fn a_value_that_has_moved_survives_a_power_loss_of_its_target() {
 }
 
 #[test]
+fn the_nodes_that_finish_a_move_for_its_coordinator_sync_its_target_too() {
+    let [entry, from, to] = cluster::with().data_dirs().setting("fsync", "no").start();
+    let [source, target] = &[from, to].map(Node::key);
+    let mut client = entry.connect();
+    client.call(["SET", source, "value"]).ok();
+    let trap = Trap::set(entry, to, "DiskRequest");
+    client.send(["RENAME", source, target]);
+    let sync = trap.wait();
+    entry.kill();
+    sync.cut();
+    from.call(["GET", source]).is(NIL);
+    to.lose_power();
+    to.restart();
+    entry.start();
+    cluster::settle();
+    from.call(["GET", target]).is("value");
+}
+
+#[test]
 fn a_move_begins_again_if_a_power_loss_has_undone_its_decision() {
     let builder = cluster::with().data_dirs().setting("fsync", "no");
     let [from, to] = builder.setting("forward_timeout_ms", "20000").start();

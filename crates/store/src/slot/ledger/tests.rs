@@ -34,8 +34,14 @@ fn prepare(entries: &mut Entries<'_>) {
     entries.begin_trial();
     push(entries, b"new");
     let effects = entries.end_trial(NOW);
-    let attempt =
-        CommitAttempt { id: ID, topology: 3, arrival: 4, anchor: Slot::FIRST, patience_ms: 5 };
+    let attempt = CommitAttempt {
+        id: ID,
+        topology: 3,
+        arrival: 4,
+        anchor: Slot::FIRST,
+        patience_ms: 5,
+        is_move: false,
+    };
     let locks = [KeyLock::new(Some(KEY), true)].into();
     entries.open_ledger_record(LedgerRecord {
         attempt,

@@ -15,7 +15,14 @@ const KEY: &[u8] = b"list";
 
 fn workspace() -> Workspace {
     Workspace::new(
-        CommitAttempt { id: ID, topology: 3, arrival: 4, anchor: Slot::FIRST, patience_ms: 5 },
+        CommitAttempt {
+            id: ID,
+            topology: 3,
+            arrival: 4,
+            anchor: Slot::FIRST,
+            patience_ms: 5,
+            is_move: false,
+        },
         NOW,
     )
 }

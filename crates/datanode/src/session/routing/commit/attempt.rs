@@ -14,9 +14,9 @@ use annulet_resp::Error;
 use annulet_ring::Slot;
 use annulet_store::{CommitAttempt, TransactionId};
 
-use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction, durability};
+use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction};
 use crate::exec::call::outcome_unknown;
-use crate::exec::step::{Decision, FinishAction, Step, StepRefusal};
+use crate::exec::step::{FinishAction, Step, StepRefusal};
 use crate::exec::wait_reason::WaitReason;
 use crate::peer::PeerResponse;
 use crate::peer::steps::{DECISION_TRUSTED_MS, SentStep, StepSender};
@@ -108,6 +108,7 @@ impl Transaction<'_, '_> {
             arrival: self.arrival,
             anchor: Slot::FIRST,
             patience_ms: 0,
+            is_move: false,
         };
         (header, view)
     }
@@ -122,7 +123,7 @@ impl Transaction<'_, '_> {
     ) -> Attempt<'p> {
         let node = &self.shared.node;
         let slots = &parts.slots;
-        let candidates = &slots[..if self.is_move { written.min(1) } else { written }];
+        let candidates = &slots[..if header.is_move { written.min(1) } else { written }];
         let is_local = |slot: &Slot| !node.topology.is_remote(*slot);
         // The anchor of workspaces is locked like any other slot, so it need not be the hottest one.
         let anchor = (!parts.are_workspaces())
@@ -141,12 +142,9 @@ impl Transaction<'_, '_> {
         let mut prepared = parts.by_owner(&view, others);
         // A local step begins only when it is awaited, so it must not wait behind another node.
         prepared.sort_by_key(|keys| !is_local(&slots[keys[0]]));
-        // Other nodes would not wait until the decision is durable.
-        let patience_ms =
-            if self.is_move { node.settings.initial.forward_timeout_ms } else { PATIENCE_MS };
         let header = CommitAttempt {
             anchor: anchor.unwrap_or(header.anchor),
-            patience_ms: self.vote_ms + patience_ms,
+            patience_ms: u32::try_from(self.vote_ms + PATIENCE_MS).unwrap_or(u32::MAX),
             ..header
         };
         let merged = MergedReply::new(&parts.split.head.spec.run, slots.len());
@@ -224,14 +222,16 @@ impl Transaction<'_, '_> {
                     let outcome = ended.as_ref().err().map_or(StepOutcome::Accepted, |it| it.0);
                     obstacle = ended.err().map(|it| it.1);
                     match (phase, outcome) {
-                        // A failure can still undo the decision.
-                        (CommitPhase::Deciding, StepOutcome::Accepted) if self.is_move => {
+                        // A failure can still undo the decision, which ASK rules out.
+                        (CommitPhase::Deciding, StepOutcome::Accepted)
+                            if attempt.header.is_move =>
+                        {
                             StepOutcome::Unknown
                         }
                         _ => outcome,
                     }
                 }
-                CommitPhase::Asking => match self.ask(&attempt.header).await {
+                CommitPhase::Asking => match self.sender.ask(&attempt.header).await {
                     Ok(Some(decision)) => {
                         has_reply = attempt.merged.add(&attempt.decided, &decision.reply).is_ok();
                         StepOutcome::Accepted
@@ -376,14 +376,6 @@ impl Transaction<'_, '_> {
         self.accept(response, (parts, decided), merged, report)?;
         self.retry.renew();
         Ok(())
-    }
-
-    /// Sends ASK once. For a move, a decision that it finds is durable: it was made before the wait, and has outlasted it.
-    async fn ask(&self, attempt: &CommitAttempt) -> Result<Option<Decision>, WaitReason> {
-        if self.is_move {
-            durability::wait(self.shared, attempt.anchor, self.retry.deadline()).await?;
-        }
-        self.sender.ask(attempt).await
     }
 
     /// Merges the answer to a step for some `keys`, or returns why it ends the attempt.

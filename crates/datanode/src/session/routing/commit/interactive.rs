@@ -7,7 +7,7 @@
 //! Time stands still for the commands (R41). Usually nothing that they have seen expires before the commit, and then any moment fits their
 //! results. Otherwise they run again at a [fixed time](FixedTime), which has to lie ahead, because the owners keep no expired keys.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use annulet_store::{CommitAttempt, UnixMillis};
 use bytes::BytesMut;
 
 use super::attempt::release;
-use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction, durability};
+use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction};
 use crate::exec::call::{OwnedCall, RequestHead};
 use crate::exec::interactive::{self, InteractiveResult, InteractiveRun, Suspension};
 use crate::exec::step::{FixedTime, Step};
 use crate::peer::requests::RenewWorkspaces;
-use crate::peer::scripts;
+use crate::peer::{durability, scripts};
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::Retry;
 use crate::session::routing::split::SplitRequest;
@@ -132,6 +132,7 @@ impl Coordinator<'_, '_> {
             permit,
         )?;
         let attempt = &self.transaction.begin();
+        let killable = Cell::new(offloaded.as_deref());
         let work = async {
             let mut commands = Some(commands);
             let mut answer = None;
@@ -161,12 +162,13 @@ impl Coordinator<'_, '_> {
                 time_slice.step().await;
             };
             drop(commands);
+            killable.set(None);
             self.commit(attempt, result, report, is_wanted).await
         };
         let outcome = tokio::select! {
             biased;
             outcome = work => outcome,
-            never = renew(shared, &attempt.0, offloaded.as_deref()) => match never {},
+            never = renew(shared, &attempt.0, &killable) => match never {},
         };
         if !matches!(outcome, Ok(None)) {
             self.release(attempt.0);
@@ -271,7 +273,7 @@ impl Coordinator<'_, '_> {
         if written > 0 {
             self.transaction.shared.writes.include_all_slots();
         }
-        self.transaction.is_move =
+        let is_move =
             source.is_some() && written > 1 && durability::may_lag(&self.transaction.shared.node);
         let args = OwnedArgs::from_iter([COMMIT_STEP.name.as_bytes(), &messages]);
         let split = SplitRequest {
@@ -281,7 +283,11 @@ impl Coordinator<'_, '_> {
         let parts = &Parts { split: &split, slots: slots.into_iter().map(|it| it.0).collect() };
         // A RELEASE could remove an intent that waits for its APPLY, or the decision.
         parts.slots.iter().for_each(|slot| _ = self.leftovers.remove(slot));
-        let mut attempt = self.transaction.plan(parts, (*header, Arc::clone(view)), written);
+        let mut attempt = self.transaction.plan(
+            parts,
+            (CommitAttempt { is_move, ..*header }, Arc::clone(view)),
+            written,
+        );
         match self.transaction.run_attempt(&mut attempt).await? {
             None => {
                 report.replace(own_report);
@@ -342,15 +348,15 @@ impl Coordinator<'_, '_> {
     }
 }
 
-/// Tells all nodes at intervals that an attempt is running.
+/// Tells all nodes at intervals that an attempt is running. Others get `-BUSY` for its keys only while SCRIPT KILL could end it.
 async fn renew(
     shared: &ConnectionState,
     attempt: &CommitAttempt,
-    offloaded: Option<&OffloadedCall>,
+    killable: &Cell<Option<&OffloadedCall>>,
 ) -> Infallible {
     loop {
         tokio::time::sleep(RENEWAL_INTERVAL).await;
-        let renewal = if offloaded.is_some_and(OffloadedCall::replies_busy) {
+        let renewal = if killable.get().is_some_and(OffloadedCall::replies_busy) {
             Renewal::BusyScript
         } else {
             Renewal::Running

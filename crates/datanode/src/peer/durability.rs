@@ -6,13 +6,12 @@ use annulet_cluster::message::MemberInfo;
 use annulet_net::clock;
 use annulet_ring::{Slot, SlotSet};
 
+use super::requests::{CountReplicas, DiskRequest, Peers};
 use crate::exec::wait_reason::WaitReason;
 use crate::node::Node;
-use crate::peer::requests::{CountReplicas, DiskRequest};
-use crate::session::connection::state::ConnectionState;
 
 /// Returns whether a slot can lose its latest acknowledged writes and keep the earlier ones.
-pub(super) fn may_lag(node: &Node) -> bool {
+pub(crate) fn may_lag(node: &Node) -> bool {
     node.durability.replication.may_lose_writes_in_failover()
         || node.topology.view().members().iter().any(|member| member.is_persistent)
 }
@@ -20,15 +19,11 @@ pub(super) fn may_lag(node: &Node) -> bool {
 /// Waits until the in-sync replicas of `slot` have its writes so far, and every node that keeps the slot on a disk has synced them.
 ///
 /// # Errors
-/// If a node has not confirmed that by `deadline`, which is in milliseconds since boot.
-pub(super) async fn wait(
-    shared: &ConnectionState,
-    slot: Slot,
-    deadline: u64,
-) -> Result<(), WaitReason> {
-    let peers = shared.peers();
+/// If a node has not answered in time, or no disk works.
+pub(super) async fn wait(node: &Node, peers: Peers<'_>, slot: Slot) -> Result<(), WaitReason> {
+    let deadline = peers.usual_deadline();
     // A replica syncs only what it has received, so the replicas come first.
-    if shared.node.durability.replication.may_lose_writes_in_failover() {
+    if node.durability.replication.may_lose_writes_in_failover() {
         let budget_ms = deadline.saturating_sub(clock::boot_millis());
         let request_for = |slots| CountReplicas { slots, wanted: u64::MAX, budget_ms };
         let counts = peers.ask_owners(&SlotSet::from_iter([slot]), deadline, request_for).await;
@@ -36,13 +31,15 @@ pub(super) async fn wait(
             return Err(WaitReason::Unavailable);
         }
     }
-    let view = shared.node.topology.view();
+    let view = node.topology.view();
     let holds = |member: &&MemberInfo| {
         view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
     };
     let members: Vec<_> =
         view.members().iter().filter(|it| it.is_persistent).filter(holds).collect();
     let replies = peers.ask_members(&members, DiskRequest::Sync, deadline).await;
-    let is_synced = replies.iter().all(|reply| matches!(reply, Ok(Some(_))));
-    (is_synced && view.owner(slot).is_some()).ok_or(WaitReason::Unavailable)
+    // One broken disk must not keep the keys locked until it is repaired.
+    let is_synced = members.is_empty() || replies.iter().any(|reply| matches!(reply, Ok(Some(_))));
+    (is_synced && replies.iter().all(Result::is_ok) && view.owner(slot).is_some())
+        .ok_or(WaitReason::Unavailable)
 }
