@@ -310,6 +310,10 @@ impl Supervisor for NodeSupervisor<'_> {
         Ok(receivers)
     }
 
+    fn is_interactive(&self) -> bool {
+        self.owners.is_some()
+    }
+
     fn call_owners(&self, request: OwnerRequest) -> OwnerAnswer {
         let owners = self.owners.ok_or(Error::NeedsOtherSlots)?;
         let used_micros = self.cpu_micros();

@@ -72,6 +72,11 @@ pub trait Supervisor {
         Ok(0)
     }
 
+    /// Returns whether the commands run as an interactive transaction.
+    fn is_interactive(&self) -> bool {
+        false
+    }
+
     /// Sends a request of an interactive transaction to the owners of its keys, and waits for the answer.
     ///
     /// # Errors

@@ -44,7 +44,8 @@ pub struct OwnerRequest {
     pub version: Version,
     /// `None` for a command that reads the whole database, such as SCAN. It sees no workspace and takes no lock.
     pub mode: Option<CallMode>,
-    /// With a mode, the arguments of [`EXEC_PARTS`](crate::EXEC_PARTS) or [`READ_PARTS`](crate::READ_PARTS). Otherwise the command.
+    /// With a mode, the arguments of [`EXEC_PARTS`](crate::EXEC_PARTS) or [`READ_PARTS`](crate::READ_PARTS). Otherwise the command,
+    /// or nothing for a transaction that is about to show its time.
     pub args: OwnedArgs,
 }
 
@@ -174,6 +175,14 @@ impl Context<'_> {
         nested.check()?;
         let answer = while_suspended(|| nested.supervisor.call_owners(request));
         Ok(answer.map_err(|error| nested.abort(error))?.pop().unwrap_or_default())
+    }
+
+    /// Makes sure that an interactive transaction sees all keys at [its own time](Self::now). It may have to begin again for that.
+    pub(crate) fn fix_time(&mut self) -> Outcome {
+        if self.nested()?.supervisor.is_interactive() {
+            self.read_all_slots(OwnedArgs::default())?;
+        }
+        Ok(())
     }
 
     /// Notes the keys of a command of an interactive transaction, if it may change them.

@@ -21,6 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn without_session(cx: &mut Context<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    cx.fix_time()?;
     write(cx.nested()?.supervisor.unix_micros().max(cx.now().0 * 1000), reply);
     Ok(())
 }

@@ -156,6 +156,23 @@ fn keys_that_a_script_writes_with_one_deadline_exist_together() {
     client.read().is(2);
 }
 
+#[test]
+fn the_time_of_a_script_is_not_before_that_of_a_write_which_it_sees() {
+    let [entry, first, second] = cluster::start();
+    let [a, b] = &[first, second].map(Node::key);
+    let script = "local time = redis.call('TIME') redis.call('GET', ARGV[1]) \
+        return time[1] * 1000 + time[2] / 1000 - redis.call('INCRBY', ARGV[2], 0)";
+    let mut client = entry.connect();
+    let trap = Trap::set(entry, second, "INCRBY");
+    client.send(["EVAL", script, "0", a, b]);
+    let call = trap.wait();
+    run_for(Duration::from_millis(30));
+    second.call(["SET", b, &unix_millis(second).to_string()]).ok();
+    call.release();
+    let elapsed_ms = client.read().integer();
+    assert!((0..100).contains(&elapsed_ms), "{elapsed_ms}");
+}
+
 fn unix_millis(node: Node) -> i64 {
     let script = "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000";
     node.call(["EVAL", script, "0"]).integer()

@@ -69,10 +69,10 @@ fn a_node_that_is_nearly_full_of_jobs_keeps_their_locks_and_later_makes_room_ahe
         cluster::with().setting("maxmemory", "16000000").setting("compression", "false").start();
     cluster::config_set("maxmemory-policy", "volatile-lru");
     let mut client = node.connect();
-    let mut jobs = 0;
+    let value = &"x".repeat(10_000);
+    write(node, 0..140);
     while node.info("used_memory") < 15_600_000 {
-        write(node, jobs..jobs + 1);
-        jobs += 1;
+        client.call(["RPUSH", "jobs", value]).succeeds();
     }
     run_for(Duration::from_millis(200));
     for lock in 0..20 {
@@ -82,9 +82,9 @@ fn a_node_that_is_nearly_full_of_jobs_keeps_their_locks_and_later_makes_room_ahe
     assert_eq!(node.info("evicted_keys"), 0);
 
     // The node stays above the level of eviction all the time.
-    for entry in 0..100 {
-        client.call(["SET", &format!("entry:{entry}"), &"x".repeat(100_000), "EX", "60"]).ok();
-        client.call(format!("DEL key:{}", entry / 2)).succeeds();
+    for entry in 0..600 {
+        client.call(["SET", &format!("entry:{entry}"), value, "EX", "60"]).ok();
+        client.call(format!("DEL key:{}", entry / 20)).succeeds();
     }
     wait_until("the node has made room ahead", || node.info("used_memory") <= 15_500_000);
 }

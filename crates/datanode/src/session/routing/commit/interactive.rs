@@ -5,7 +5,8 @@
 //! parts of any other transaction. After an obstacle the attempt releases its locks, and the commands run again from the start.
 //!
 //! Time stands still for the commands (R41). Usually nothing that they have seen expires before the commit, and then any moment fits their
-//! results. Otherwise they run again at a [fixed time](FixedTime), which has to lie ahead, because the owners keep no expired keys.
+//! results. Otherwise, and if they call TIME, they run again at a [fixed time](FixedTime). That has to lie ahead, because the owners keep
+//! neither expired keys nor former values.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,8 +57,8 @@ struct Coordinator<'a, 'r> {
     leftovers: BTreeSet<Slot>,
     /// The slots in which the current attempt has a workspace, each with whether it has written there.
     workspaces: BTreeMap<Slot, bool>,
-    /// When the commands of the current attempt began, in milliseconds since boot.
-    began_ms: u64,
+    /// For how many milliseconds the commands of the current attempt have run, without their calls.
+    computed_ms: u64,
     /// How far the time of each attempt lies ahead of its beginning, in milliseconds. `None` while the transaction needs no fixed time.
     lead_ms: Option<u64>,
     /// The time of the commands of the current attempt.
@@ -94,7 +95,7 @@ pub(crate) async fn run(
         is_slow: false,
         leftovers: BTreeSet::new(),
         workspaces: BTreeMap::new(),
-        began_ms: 0,
+        computed_ms: 0,
         lead_ms: None,
         time: UnixMillis(0),
     };
@@ -123,7 +124,7 @@ impl Coordinator<'_, '_> {
         let mut progress_ms = clock::boot_millis();
         let permit = interactive::admit(&shared.node, &shared.worker, self.is_slow).await;
         let offloaded = self.is_slow.then(|| Arc::new(OffloadedCall::new(Some(self.call.head.db))));
-        self.began_ms = clock::boot_millis();
+        self.computed_ms = 0;
         self.time = UnixMillis(clock::unix_millis() + self.lead_ms.unwrap_or(0));
         let commands = InteractiveRun::new(
             (&shared.node, &shared.worker),
@@ -142,10 +143,12 @@ impl Coordinator<'_, '_> {
                 let Some(running) = &mut commands else {
                     unreachable!("only an obstacle ends the commands")
                 };
+                let resumed_ms = clock::boot_millis();
                 let suspension = running.resume(answer.take()).await;
                 // Only the time that the transaction spends waiting counts towards its timeout.
                 let previous_ms = std::mem::replace(&mut progress_ms, clock::boot_millis());
                 self.transaction.retry.postpone(progress_ms - previous_ms);
+                self.computed_ms += progress_ms - resumed_ms;
                 let request = match suspension {
                     Suspension::Yield(request) => request,
                     Suspension::Return(result) => break result,
@@ -153,10 +156,24 @@ impl Coordinator<'_, '_> {
                 written_bytes += request.args.as_args().iter().map(<[u8]>::len).sum::<usize>();
                 self.transaction.allow_for(written_bytes);
                 answer = match request.mode {
+                    None if request.args.as_args().is_empty() => {
+                        self.lead_ms.map(|_| Ok(Vec::new()))
+                    }
                     None => Some(read_all_slots(shared, request).await),
-                    Some(mode) => self.execute(attempt, (request, mode), &mut commands).await?,
+                    Some(mode) => {
+                        match self.execute(attempt, (request, mode), &mut commands).await? {
+                            None => return Ok(None),
+                            // The owners may have run the call after the fixed time.
+                            answer => {
+                                answer.filter(|_| self.fixed_time().is_none_or(|it| it.lead_ms > 0))
+                            }
+                        }
+                    }
                 };
                 if answer.is_none() {
+                    drop(commands);
+                    self.release(attempt.0);
+                    self.lengthen_lead();
                     return Ok(None);
                 }
                 time_slice.step().await;
@@ -251,13 +268,7 @@ impl Coordinator<'_, '_> {
                 return Err(error);
             }
         };
-        if let Some(FixedTime { lead_ms, .. }) = self.fixed_time() {
-            if lead_ms == 0 {
-                // The last calls may have come too late.
-                self.release(*header);
-                self.lengthen_lead();
-                return Ok(None);
-            }
+        if let Some(FixedTime { lead_ms: lead_ms @ 1.., .. }) = self.fixed_time() {
             tokio::time::sleep(Duration::from_millis(lead_ms)).await;
             self.transaction.retry.postpone(lead_ms);
         }
@@ -327,9 +338,11 @@ impl Coordinator<'_, '_> {
         self.lead_ms.map(|lead_ms| FixedTime { at: self.time, lead_ms: left_ms.min(lead_ms) })
     }
 
-    /// Gives later attempts a fixed time, and twice as long to get there as the current one has taken.
+    /// Gives later attempts a fixed time, and twice as long to get there.
+    ///
+    /// The duration of the calls is no measure, because it includes waits for locks. Transactions would lengthen each other's leads.
     fn lengthen_lead(&mut self) {
-        self.lead_ms = Some(2 * (clock::boot_millis() - self.began_ms + 1));
+        self.lead_ms = Some(2 * self.lead_ms.unwrap_or(1).max(self.computed_ms));
     }
 
     fn become_slow(&mut self) {
