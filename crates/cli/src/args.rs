@@ -1,6 +1,7 @@
 //! The command line: every command with its options and their help.
 
 mod cluster_config;
+mod group;
 mod redis_flags;
 mod setting_flags;
 
@@ -10,6 +11,8 @@ use std::path::PathBuf;
 use annulet_net::leader::parse_addresses;
 use annulet_ring::{DATABASES, ShardedDatabases};
 use clap::{Arg, ArgAction, Args, Parser, Subcommand, ValueEnum};
+
+pub(crate) use self::group::{GroupCommand, GroupPatterns};
 
 use self::setting_flags::{ServerArgs, SettingFlags, flags_of};
 use crate::config::{ClusterConfig, DEFAULT_PATH};
@@ -78,6 +81,9 @@ pub(crate) enum Command {
     Shard(ShardArgs),
     /// Keep a database on one node, where it behaves like a single Redis. It keeps its keys, and clients stay connected
     Unshard(ShardArgs),
+    /// Keep some keys of a sharded database on one node, so that a job queue stays fast beside a large cache
+    #[command(subcommand)]
+    Group(GroupCommand),
     /// Print every change of the topology as it happens
     Watch(WatchArgs),
     /// Delete all users and passwords that ACL and CONFIG SET have stored, if you are locked out

@@ -8,6 +8,7 @@ pub(crate) mod dev;
 pub(crate) mod drain;
 pub(crate) mod export;
 pub(crate) mod forget;
+pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod import_check;
 pub(crate) mod init;

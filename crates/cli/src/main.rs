@@ -13,6 +13,7 @@ mod output;
 mod secret;
 mod signals;
 mod supervisor;
+mod switch;
 mod tls;
 mod transfer;
 
@@ -93,6 +94,7 @@ fn run(Cli { mut command, log_level }: Cli) -> CliResult {
         Command::Rebalance(args) => on_runtime(commands::rebalance::run(&args)),
         Command::Shard(args) => on_runtime(commands::shard::run(&args, true)),
         Command::Unshard(args) => on_runtime(commands::shard::run(&args, false)),
+        Command::Group(command) => on_runtime(commands::group::run(command)),
         Command::ResetUsers(args) => on_runtime(commands::reset_users::run(&args)),
         Command::Watch(args) => on_runtime(commands::watch::run(&args)),
         Command::Backup(args) => on_runtime(commands::backup::run(&args)),

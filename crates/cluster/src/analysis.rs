@@ -244,6 +244,10 @@ pub struct PrefixRow {
     pub memory_bytes: u64,
     /// Their share of the memory of all keys.
     pub memory_share: f64,
+    /// The recent commands per second on them. A script or a transaction counts as one command, for one of its keys.
+    pub commands_per_second: u64,
+    /// The share of one core that their owners spend in those commands. Reading requests and sending replies is not included.
+    pub cpu_share: f64,
     /// The hit ratio of their recent reads.
     pub hit_ratio: Option<f64>,
     /// The share of the keys that have no deadline.
@@ -299,6 +303,8 @@ impl Analysis {
             keys: counts.keys.round() as u64,
             memory_bytes: counts.bytes as u64,
             memory_share: counts.bytes / whole.bytes.max(1.0),
+            commands_per_second: counts.commands.round() as u64,
+            cpu_share: counts.cpu_micros / 1e6,
             hit_ratio: (counts.read_samples >= SAMPLES_MIN && counts.reads > 0.0)
                 .then(|| counts.hits / counts.reads),
             without_ttl_share: (counts.keys > 0.0).then(|| counts.keys_without_ttl / counts.keys),

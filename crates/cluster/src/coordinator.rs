@@ -49,6 +49,7 @@ mod state;
 use annulet_ring::{Generation, NodeId, Ring};
 
 pub use self::api::*;
+use self::leading::grouping::GroupLearner;
 use self::leading::load_balancing::LoadBalancer;
 use self::leading::rebalance::{RebalanceRequest, begin_rebalance, describe_rebalance};
 use self::leading::sharding::PendingSwitch;
@@ -72,6 +73,7 @@ pub use self::requests::status::STATUS_REQUESTS_MAX;
 use self::requests::status::{ProbedStatus, StatusRequests};
 use self::state::{Cluster, Phase, clock_reading};
 pub use self::state::{DRAIN_BACKOFF_MAX_MS, MIGRATION_BACKOFF_FIRST_MS, MIGRATION_BACKOFF_MAX_MS};
+use crate::key_groups::GroupChange;
 use crate::message::{Config, ToNameNode};
 use crate::mutant;
 use crate::policy::ClusterPolicy;
@@ -89,8 +91,9 @@ pub struct Coordinator {
     refusals: RecentRefusals,
     status_requests: StatusRequests,
     settings_queue: SettingsQueue,
-    /// The switch of a database's mode whose administrator waits for an answer.
+    /// The switch of a database's mode or key group that is under way.
     switch: Option<PendingSwitch>,
+    learner: GroupLearner,
     /// The requested rebalances, at most one for each connection. They wait here while the phase is `Starting`.
     rebalances: Vec<RebalanceRequest>,
     /// This NameNode and its stand-bys; empty until their locations are reported.
@@ -123,6 +126,7 @@ impl Coordinator {
             status_requests: StatusRequests::default(),
             settings_queue: SettingsQueue::default(),
             switch: None,
+            learner: GroupLearner::default(),
             rebalances: Vec::new(),
             namenodes: Vec::new(),
         }
@@ -193,6 +197,9 @@ impl Coordinator {
                 self.answer(request, AdminReply::ResetUsers(result));
             }
             Event::SwitchMode { request, switch } => self.switch_requested(now_ms, request, switch),
+            Event::ChangeGroup { request, change } => {
+                self.group_change_requested(now_ms, request, change)
+            }
             Event::CancelSwitch { db } => sharding::cancel_switch(cluster, &mut self.switch, db),
             Event::Rebalance { request, weights, dry_run } => {
                 self.rebalances.push(RebalanceRequest { request, weights, dry_run })
@@ -226,7 +233,15 @@ impl Coordinator {
         if let Some(leader) = &mut phase.leader(cluster) {
             leading::reconcile(leader, now_ms, is_tick);
             // This comes last, because a decision of this step about a member or a slot aborts a switch.
-            sharding::advance_switch(leader, &mut self.switch, now_ms);
+            if let Some((change, error)) =
+                sharding::advance_switch(leader, &mut self.switch, now_ms)
+            {
+                self.learner.change_ended(now_ms, change, error);
+            } else if is_tick
+                && let Some(begun) = self.learner.tick(leader, now_ms, self.switch.is_none())
+            {
+                self.switch = Some(begun);
+            }
         } else if let Some(switch) = self.switch.take() {
             sharding::abandon_switch(cluster, switch);
         }
@@ -267,7 +282,11 @@ impl Coordinator {
         member.heard_ms = Some(now_ms);
         let node = member.node().clone();
         match (message, &mut phase.leader(cluster)) {
-            (ToNameNode::Heartbeat { sequence, version, load }, _) => {
+            (ToNameNode::Heartbeat { sequence, version, mut load }, _) => {
+                load.group_samples
+                    .take()
+                    .into_iter()
+                    .for_each(|it| self.learner.add_samples(now_ms, *it));
                 heartbeat::record_heartbeat(cluster, now_ms, &node, version, load);
                 cluster.send(link, heartbeat::grant(cluster, &node.id, sequence));
                 if let Some(leader) = &mut phase.leader(cluster) {
@@ -333,8 +352,26 @@ impl Coordinator {
         }
     }
 
+    /// Returns why an administrator's switch cannot begin now, if it cannot.
+    fn obstacle_to_switch(&mut self) -> Option<String> {
+        sharding::yield_to_administrator(&mut self.cluster, &mut self.switch);
+        self.unsettled_reasons().into_iter().next()
+    }
+
+    fn group_change_requested(&mut self, now_ms: u64, request: RequestId, change: GroupChange) {
+        let begun = match self.obstacle_to_switch() {
+            Some(reason) => Err(AdminError::NotSettled(reason)),
+            None => sharding::begin_regroup(&mut self.cluster, now_ms, Some(request), change)
+                .map_err(AdminError::from),
+        };
+        match begun {
+            Ok(Some(pending)) => self.switch = Some(pending),
+            outcome => self.answer(request, AdminReply::SwitchMode(outcome.map(|_| None))),
+        }
+    }
+
     fn switch_requested(&mut self, now_ms: u64, request: RequestId, switch: ModeSwitch) {
-        let unsettled = self.unsettled_reasons().into_iter().next();
+        let unsettled = self.obstacle_to_switch();
         match &mut admin::require_leader(&mut self.cluster, &mut self.phase) {
             Ok(leader) => sharding::switch_requested(
                 leader,
@@ -401,8 +438,10 @@ impl Coordinator {
     }
 
     fn snapshot(&self) -> Snapshot<'_> {
-        let Self { cluster, phase, recovery, detector, refusals, switch, namenodes, .. } = self;
-        Snapshot { cluster, phase, recovery, detector, refusals, switch, namenodes }
+        let Self {
+            cluster, phase, recovery, detector, refusals, switch, learner, namenodes, ..
+        } = self;
+        Snapshot { cluster, phase, recovery, detector, refusals, switch, learner, namenodes }
     }
 
     /// Waits for the nodes of an earlier cluster if the store is empty, for [`RECOVERY_WAIT_MS`] at most. New nodes are refused meanwhile.

@@ -128,6 +128,7 @@ pub mod activity;
 pub mod analysis;
 pub mod coordinator;
 pub mod gate;
+pub mod key_groups;
 pub mod message;
 pub mod migration;
 #[cfg(test)]

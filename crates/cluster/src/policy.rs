@@ -35,6 +35,9 @@ pub enum PolicyError {
     /// The value of `load-rebalance-interval` is invalid.
     #[error("argument must be between 0 and {} inclusive", LOAD_REBALANCE_INTERVALS_MS.end())]
     LoadRebalanceInterval,
+    /// The value of `automatic-groups` is invalid.
+    #[error("argument must be 'yes' or 'no'")]
+    AutomaticGroups,
 }
 
 /// When a write is acknowledged to its client.
@@ -82,6 +85,8 @@ pub struct ClusterPolicy {
     pub rebuild_delay_ms: u64,
     /// How often the load of the nodes is compared, in milliseconds. With 0, no slot moves by itself because of its load.
     pub load_rebalance_interval_ms: u64,
+    /// Whether the NameNode learns [key groups](crate::key_groups).
+    pub automatic_groups: bool,
 }
 
 impl Default for ClusterPolicy {
@@ -92,18 +97,20 @@ impl Default for ClusterPolicy {
             node_timeout_ms: 1500,
             rebuild_delay_ms: 300_000,
             load_rebalance_interval_ms: 60_000,
+            automatic_groups: true,
         }
     }
 }
 
 impl ClusterPolicy {
     /// The names of the settings. They hold for the whole cluster, never for one node.
-    pub const SETTINGS: [&str; 5] = [
+    pub const SETTINGS: [&str; 6] = [
         "replicas",
         "replication",
         "cluster-node-timeout",
         "replica-rebuild-delay",
         "load-rebalance-interval",
+        "automatic-groups",
     ];
 
     /// Returns the policy with a new value of a setting. Other names than [`Self::SETTINGS`], and [`DEFAULT`], change nothing.
@@ -135,6 +142,11 @@ impl ClusterPolicy {
                     ..self
                 }
             }
+            "automatic-groups" => match value.to_ascii_lowercase().as_str() {
+                "yes" => Self { automatic_groups: true, ..self },
+                "no" => Self { automatic_groups: false, ..self },
+                _ => return Err(PolicyError::AutomaticGroups),
+            },
             _ => self,
         })
     }
@@ -147,6 +159,7 @@ impl ClusterPolicy {
             self.node_timeout_ms.to_string(),
             self.rebuild_delay_ms.to_string(),
             self.load_rebalance_interval_ms.to_string(),
+            if self.automatic_groups { "yes" } else { "no" }.to_owned(),
         ];
         Self::SETTINGS.into_iter().zip(values)
     }

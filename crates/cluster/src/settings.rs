@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// The largest number of settings.
 pub const SETTINGS_MAX: usize = 256;
-/// The largest total length of names and values in bytes of JSON, without [`FUNCTIONS`] and [`SENTINEL_CLIENTS`]. The settings are sent
+/// The largest total length of names and values in bytes of JSON, without [`FUNCTIONS`], [`KEY_GROUPS`] and [`SENTINEL_CLIENTS`]. The settings are sent
 /// to every node that registers.
 pub const SETTINGS_BYTES_MAX: usize = 512 * 1024;
 /// The part of [`SETTINGS_BYTES_MAX`] that the values of [`ACL`] and [`ACL_WATCHERS`] may take. The rest stays for CONFIG SET and CLIENT PAUSE.
@@ -66,8 +66,10 @@ pub const SHARDED_DATABASES: &str = "sharded-databases";
 pub const MODE_SWITCH: &str = "mode-switch";
 /// The setting with a decimal bit mask of the databases in which a switch may have hidden keys.
 pub const SWITCHED_DATABASES: &str = "switched-databases";
-/// The settings that make up the [`Sharding`](crate::sharding::Sharding). They override none of the nodes.
-pub const SHARDING: [&str; 3] = [SHARDED_DATABASES, MODE_SWITCH, SWITCHED_DATABASES];
+/// The setting with the [`KeyGroups`](crate::key_groups::KeyGroups). Only the NameNode changes it.
+pub const KEY_GROUPS: &str = "key-groups";
+/// The settings that say where the keys of each database belong. They override none of the nodes.
+pub const SHARDING: [&str; 4] = [SHARDED_DATABASES, MODE_SWITCH, SWITCHED_DATABASES, KEY_GROUPS];
 
 /// The limit that a change of the settings would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -210,10 +212,9 @@ impl Settings {
         if next.users_bytes() > USERS_BYTES_MAX.max(self.users_bytes()) {
             return Err(SettingsLimitError::Users);
         }
-        let others = next
-            .0
-            .iter()
-            .filter(|(name, _)| !matches!(name.as_str(), FUNCTIONS | SENTINEL_CLIENTS));
+        let others = next.0.iter().filter(|(name, _)| {
+            !matches!(name.as_str(), FUNCTIONS | KEY_GROUPS | SENTINEL_CLIENTS)
+        });
         let bytes: usize = others.map(|(name, it)| json_bytes(name) + json_bytes(&it.value)).sum();
         if next.0.len() > SETTINGS_MAX || bytes > SETTINGS_BYTES_MAX {
             return Err(SettingsLimitError::Total);

@@ -4,6 +4,9 @@
 //! keys of the database's current mode, and the keys of the other mode are *hidden*. A switch copies the keys into the other mode, and
 //! then changes which keys are hidden.
 //!
+//! The same switch changes the patterns of a [key group](crate::key_groups). It then copies, pauses and closes only the keys whose slot
+//! changes, and a key is hidden while it is stored in a slot in which it does not belong.
+//!
 //! The NameNode publishes one [phase](SwitchPhase) after another, each when all members have reported the end of the previous phase.
 //!
 //! ```text
@@ -50,6 +53,9 @@ pub struct SwitchState {
     pub phase: SwitchPhase,
     /// Whether the keys are copied into the new mode. Otherwise the switch skips [`SwitchPhase::Copying`].
     pub copies: bool,
+    /// Whether the database keeps its mode, and gets the [next patterns](crate::key_groups::Group::next) of its group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub regroups: bool,
 }
 
 /// The phases of a switch, in their order.
@@ -151,14 +157,14 @@ impl Sharding {
         }
     }
 
-    /// Returns the database whose requests the members hold back, if any.
+    /// Returns the database all of whose requests the members hold back, if any.
     pub fn paused(self) -> Option<u8> {
-        self.switch.filter(|it| it.phase >= SwitchPhase::Pausing).map(|it| it.db)
+        self.switch.filter(|it| !it.regroups && it.phase >= SwitchPhase::Pausing).map(|it| it.db)
     }
 
     /// Returns the database that admits no command, if any.
     pub fn closed(self) -> Option<u8> {
-        self.switch.filter(|it| it.phase == SwitchPhase::Closed).map(|it| it.db)
+        self.switch.filter(|it| !it.regroups && it.phase == SwitchPhase::Closed).map(|it| it.db)
     }
 
     /// Returns whether the owner of a slot runs a command that was sent for database `db` in this mode.

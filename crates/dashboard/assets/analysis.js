@@ -118,6 +118,8 @@ function showPrefixes(prefixes) {
     ["Keys", "number", (it) => count(it.keys)],
     ["Memory", "number", (it) => bytes(it.memory_bytes)],
     ["Share", "number optional", (it) => [ratio(it.memory_share), meter([it.memory_share])]],
+    ["Commands/s", "number", (it) => count(it.commands_per_second)],
+    ["CPU", "number", (it) => ratio(it.cpu_share)],
     ["Without TTL", "number", (it) => ratio(it.without_ttl_share)],
     ["Hit ratio", "number", (it) => ratio(it.hit_ratio)],
     ["Misses", "reasons", reasonsOfPrefix],

@@ -165,7 +165,7 @@ struct BlockedQueues {
 impl ResidentKeys for BlockedClients {
     fn contains(&self, db: Db, key: &[u8]) -> bool {
         let table = self.table.lock();
-        if !table.slots.contains_key(&db.slot_of(key)) {
+        if ![db.slot_of(key), db.own_slot()].iter().any(|slot| table.slots.contains_key(slot)) {
             return false;
         }
         let key = (db, key.to_vec());
@@ -234,8 +234,12 @@ impl BlockedClients {
 
     /// Keeps a key for later and returns true, if a request of its slot is offloaded.
     pub(crate) fn defer(&self, key: &DbKey) -> bool {
-        let slot = key.0.slot_of(&key.1);
-        self.table.lock().ready_keys.get_mut(&slot).map(|keys| keys.insert(key.clone())).is_some()
+        let table = &mut *self.table.lock();
+        // The database of a changed key may lack its group.
+        let mut slots =
+            table.queues.get(key).into_iter().flat_map(BTreeMap::values).map(|it| it.slot);
+        let keys = slots.next().and_then(|slot| table.ready_keys.get_mut(&slot));
+        keys.map(|keys| keys.insert(key.clone())).is_some()
     }
 
     /// Returns the keys that were [deferred](Self::defer), in order.

@@ -17,7 +17,7 @@ mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod largest_keys;
 pub(crate) mod meter;
-mod mode_switch;
+pub(crate) mod mode_switch;
 pub(crate) mod policy;
 mod protection;
 pub(crate) mod replicas;

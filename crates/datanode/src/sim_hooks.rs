@@ -11,14 +11,14 @@ use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::protection::ProtectedSlots;
-use annulet_cluster::sharding::Sharding;
+use annulet_cluster::sharding::{Sharding, SwitchPhase};
 use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
 use annulet_commands::{Flags, Spec, visit_requests};
 use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::value::{Stream, StreamId};
-use annulet_store::{Db, Effect, SlotGuard, TransactionId, UnixMillis, Value};
+use annulet_store::{Db, DbKind, Effect, SlotGuard, TransactionId, UnixMillis, Value};
 
 use crate::memory::spill;
 use crate::node::Node;
@@ -312,10 +312,12 @@ impl NodeInspector {
         self.0.upgrade().map_or(0, |node| stats::get(&node.memory.evicted))
     }
 
-    /// Returns whether the node has closed a database for a switch of its mode.
+    /// Returns whether the node has closed keys for a switch.
     pub fn has_closed_database(&self) -> bool {
         let view = self.0.upgrade().map(|node| node.topology.view());
-        view.is_some_and(|it| Sharding::of(it.settings()).closed().is_some())
+        view.is_some_and(|it| {
+            Sharding::of(it.settings()).switch.is_some_and(|it| it.phase == SwitchPhase::Closed)
+        })
     }
 
     /// Returns whether the node takes part in a switch of a database's mode.
@@ -324,7 +326,7 @@ impl NodeInspector {
         view.is_some_and(|it| Sharding::of(it.settings()).switch.is_some())
     }
 
-    /// Returns the number of keys that the node stores in the other mode of their databases, as an owner or not.
+    /// Returns the number of keys that the node stores in the other mode of their databases or in a wrong slot, as an owner or not.
     pub fn hidden_keys(&self) -> usize {
         let Some(node) = self.0.upgrade().filter(|node| node.topology.cluster_id().is_some())
         else {
@@ -333,7 +335,14 @@ impl NodeInspector {
         let hidden = || Db::all().filter(|db| node.memory.commands.databases.current(*db) != *db);
         let count = |slot| -> usize {
             let mut guard = node.slots.keyspace().lock(slot);
-            hidden().map(|db| guard.entries().len(db)).sum()
+            let entries = guard.entries();
+            let mut misplaced = 0;
+            for db in DbKind::Sharded.databases().filter(|db| entries.len(*db) > 0) {
+                entries.for_each(UnixMillis(0), db, |key, _| {
+                    misplaced += usize::from(entries.is_misplaced(db, key))
+                });
+            }
+            hidden().map(|db| entries.len(db)).sum::<usize>() + misplaced
         };
         Slot::all().map(count).sum()
     }

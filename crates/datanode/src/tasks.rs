@@ -15,13 +15,15 @@
 //! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
 //! | [`housekeeping`] | its own | active expiry, reports of accesses, measurements |
 //! | [`reclaimer`] | its own | keeps memory free for writes: expires, evicts, and starts compression, spilling and defragmentation |
-//! | [`mode_switch`] | that of the housekeeping | copies a database whose mode is being switched, and deletes its hidden keys afterwards |
+//! | [`mode_switch`] | that of the housekeeping | copies the keys that a switch of a mode or a key group moves, and deletes the hidden keys afterwards |
+//! | [`group_sizes`] | that of the housekeeping | measures the key groups |
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 
 pub(crate) mod control;
 pub(crate) mod credentials;
 pub(crate) mod drain;
+pub(crate) mod group_sizes;
 pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod migration;

@@ -1,12 +1,13 @@
 //! Parses the commands of the NameNode's port.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_cluster::coordinator::NameNodeLocation;
+use annulet_cluster::key_groups::GroupChange;
 use annulet_cluster::message::{IncompatibleRelease, Registration, ToNameNode, check_protocol};
 use annulet_cluster::sharding::{ModeSwitch, SwitchKind};
 use annulet_resp::{Args, Error, Version, parse_integer};
-use annulet_ring::NodeId;
+use annulet_ring::{KeyPattern, NodeId};
 
 /// The only channel to subscribe to.
 pub(crate) const CHANNEL: &str = "topology";
@@ -48,6 +49,8 @@ pub(crate) enum Command {
     ResetUsers,
     /// `SHARD db [FLUSH | DRYRUN]` or `UNSHARD db [FLUSH | DRYRUN]`.
     SwitchMode(ModeSwitch),
+    /// `GROUP ADD db pattern...` or `GROUP REMOVE db pattern...`.
+    ChangeGroup(GroupChange),
     /// `SWITCH`.
     SwitchProgress,
     /// `CANCELSWITCH db`.
@@ -115,6 +118,7 @@ impl Command {
             b"resetusers" => exactly(1, "resetusers").map(|()| Self::ResetUsers)?,
             b"shard" => parse_switch(args, true)?,
             b"unshard" => parse_switch(args, false)?,
+            b"group" => parse_group(args)?,
             b"switch" => exactly(1, "switch").map(|()| Self::SwitchProgress)?,
             b"cancelswitch" => exactly(2, "cancelswitch")
                 .and_then(|()| parse_database(args.at(1)).map(Self::CancelSwitch))?,
@@ -205,6 +209,7 @@ impl Command {
             Self::ResetUsers => "resetusers",
             Self::SwitchMode(ModeSwitch { is_sharded: true, .. }) => "shard",
             Self::SwitchMode(_) => "unshard",
+            Self::ChangeGroup(_) => "group",
             Self::SwitchProgress => "switch",
             Self::CancelSwitch(_) => "cancelswitch",
             Self::Rebalance { .. } => "rebalance",
@@ -298,6 +303,23 @@ fn parse_switch(args: Args<'_>, is_sharded: bool) -> Result<Command, Error> {
         _ => return Err(Error::Syntax),
     };
     Ok(Command::SwitchMode(ModeSwitch { db: parse_database(args.at(1))?, is_sharded, kind }))
+}
+
+fn parse_group(args: Args<'_>) -> Result<Command, Error> {
+    if args.len() < 4 {
+        return Err(Error::WrongArity { command: "group" });
+    }
+    let parse = |word| {
+        let text = str::from_utf8(word).map_err(|_| Error::other("ERR a pattern must be UTF-8"))?;
+        text.parse::<KeyPattern>().map_err(|error| Error::Other(format!("ERR {error}")))
+    };
+    let patterns = args.iter().skip(3).map(parse).collect::<Result<BTreeSet<_>, _>>()?.into_iter();
+    let change = GroupChange { db: parse_database(args.at(2))?, ..GroupChange::default() };
+    Ok(Command::ChangeGroup(match args.at(1).to_ascii_lowercase().as_slice() {
+        b"add" => GroupChange { added: patterns.map(|it| (it, None)).collect(), ..change },
+        b"remove" => GroupChange { removed: patterns.collect(), ..change },
+        _ => return Err(Error::Syntax),
+    }))
 }
 
 fn parse_database(text: &[u8]) -> Result<u8, Error> {

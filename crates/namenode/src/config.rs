@@ -82,6 +82,8 @@ annulet_net::settings! {
         /// How often the NameNode checks whether it should move busy slots away from an overloaded DataNode, in milliseconds. 0 turns
         /// this load balancing off.
         load_rebalance_interval: u64 = ClusterPolicy::default().load_rebalance_interval_ms, milliseconds(LOAD_REBALANCE_INTERVALS_MS);
+        /// Whether the NameNode keeps keys on one node if busy transactions or scripts use them together, as those of a job queue do.
+        automatic_groups: bool = ClusterPolicy::default().automatic_groups, boolean;
         /// The number of extra copies of each key, which are kept on other DataNodes.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// With "sync", a reply waits until the replicas have the write. With "async" it does not wait, so a failover may lose the
@@ -228,6 +230,7 @@ impl Config {
                 node_timeout_ms: self.cluster_node_timeout,
                 rebuild_delay_ms: self.replica_rebuild_delay,
                 load_rebalance_interval_ms: self.load_rebalance_interval,
+                automatic_groups: self.automatic_groups,
             },
             explicit_settings: ClusterPolicy::SETTINGS
                 .map(str::to_owned)

@@ -53,7 +53,8 @@ enum SessionAction {
     Continue,
     Close,
     ControlLink(Box<Registration>),
-    SwitchMode(annulet_cluster::sharding::ModeSwitch),
+    /// Runs the switch of this database that the event begins.
+    Switch(u8, RequestId, Box<Event>),
 }
 
 struct Session {
@@ -168,8 +169,12 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         }
         match next {
             SessionAction::Continue => {}
-            SessionAction::SwitchMode(it) if session.switch_mode(it, reader.next()).await => {}
-            SessionAction::Close | SessionAction::SwitchMode(_) => return,
+            SessionAction::Switch(db, request, event) => {
+                if !session.switch(db, request, *event, reader.next()).await {
+                    return;
+                }
+            }
+            SessionAction::Close => return,
             SessionAction::ControlLink(registration) => {
                 let Some(leader) = session.shared.leader() else { return };
                 let link = session.shared.next_link();
@@ -348,7 +353,22 @@ impl Session {
             }
             Command::Forget { id } => self.decide(|request| Event::Forget { request, id }).await,
             Command::ResetUsers => self.decide(|request| Event::ResetUsers { request }).await,
-            Command::SwitchMode(switch) => return SessionAction::SwitchMode(switch),
+            Command::SwitchMode(switch) => {
+                let request = self.shared.next_request();
+                return SessionAction::Switch(
+                    switch.db,
+                    request,
+                    Event::SwitchMode { request, switch }.into(),
+                );
+            }
+            Command::ChangeGroup(change) => {
+                let request = self.shared.next_request();
+                return SessionAction::Switch(
+                    change.db,
+                    request,
+                    Event::ChangeGroup { request, change }.into(),
+                );
+            }
             Command::SwitchProgress => self.read(StateQuery::Switch).await,
             Command::CancelSwitch(db) => self.cancel_switch(db).await,
             Command::Standby(location) => self.note_standby(*location),

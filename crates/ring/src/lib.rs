@@ -7,6 +7,7 @@
 
 mod database;
 mod epoch;
+mod key_group;
 mod name;
 mod node;
 mod plan;
@@ -19,11 +20,12 @@ mod text;
 
 pub use database::{DATABASES, ParseDatabasesError, ShardedDatabases};
 pub use epoch::{Epoch, Generation};
+pub use key_group::{GROUP_PATTERNS_MAX, InvalidPattern, KeyGroup, KeyPattern, PATTERN_BYTES_MAX};
 pub use name::{InvalidName, is_name, parse_name};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, SlotMigration, balance, balance_except, migrations, without_crashed};
 pub use replica_placement::{FailureDomain, Isolation, ReplicaCandidate, place_replicas};
 pub use ring::{Ring, RingSegment};
-pub use slot::{InvalidSlot, SLOT_COUNT, Slot};
+pub use slot::{InvalidSlot, SLOT_COUNT, Slot, has_hash_tag};
 pub use slot_map::SlotMap;
 pub use slot_set::{InvalidSlotSet, SlotRange, SlotSet};

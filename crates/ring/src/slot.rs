@@ -50,6 +50,12 @@ impl Slot {
     }
 }
 
+/// Returns whether a key has a hash tag.
+#[inline]
+pub fn has_hash_tag(key: &[u8]) -> bool {
+    may_have_brace(key) && hash_tag(key).is_some()
+}
+
 /// Returns false only if the key has no `{`. Tests eight bytes at a time.
 #[inline]
 fn may_have_brace(key: &[u8]) -> bool {

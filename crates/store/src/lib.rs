@@ -36,7 +36,10 @@ pub use log::{
 };
 pub use log::{CommitAttempt, KeyLock, KeyLocks, LedgerRecord, TransactionId};
 pub use primitives::cpu_cache::prefetch_value;
-pub use primitives::{ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
+pub use primitives::{
+    AtomicDb, ColdBox, DATABASES, Db, DbKind, Placement, Relocation, SwitchRestriction, UnixMillis,
+    heap, varint,
+};
 pub use slot::{
     AccessSweep, ChangeKind, CollectionEditor, EffectInputs, Entries, ExpiryProgress,
     ExportProgress, KeyChange, OwnedEntries, ScanRun, ScanStep, ServedCounts, SlotGuard,

@@ -12,11 +12,13 @@ pub(crate) mod db;
 pub(crate) mod eviction_scorer;
 pub mod heap;
 pub(crate) mod key_hash;
+mod placement;
 mod time;
 pub mod varint;
 
 pub use cold_box::ColdBox;
-pub use db::{DATABASES, Db, DbKind};
+pub use db::{AtomicDb, DATABASES, Db, DbKind};
+pub use placement::{Placement, Relocation, SwitchRestriction};
 pub use time::UnixMillis;
 
 /// Returns the positions of the bits that are set, in ascending order.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{AdminArgs, Command};
+use super::{AdminArgs, Command, GroupCommand};
 use crate::config::{ClusterConfig, DEFAULT_PATH, with_port};
 use crate::error::CliResult;
 use crate::secret;
@@ -24,6 +24,8 @@ impl Command {
             Self::Forget(args) => args.admin.fill(),
             Self::Rebalance(args) => args.admin.fill(),
             Self::Shard(args) | Self::Unshard(args) => args.admin.fill(),
+            Self::Group(GroupCommand::List(admin)) => admin.fill(),
+            Self::Group(GroupCommand::Add(args) | GroupCommand::Remove(args)) => args.admin.fill(),
             Self::Watch(args) => args.admin.fill(),
             Self::Backup(args) => fill_node(&mut args.node),
             Self::Restore(args) => fill_node(&mut args.load.node),

@@ -83,6 +83,8 @@ fn render(analysis: &Analysis, style: Style) -> String {
         .right("KEYS", |row| row.keys)
         .right("MEMORY", |row| size(row.memory_bytes))
         .right("SHARE", |row| share(Some(row.memory_share)))
+        .right("COMMANDS/S", |row| row.commands_per_second)
+        .right("CPU", |row| ratio(Some(row.cpu_share)))
         .right("NO TTL", |row| share(row.without_ttl_share))
         .right("HITS", |row| share(row.hit_ratio))
         .right("EVICTED", |row| share(row.misses.map(|it| it.evicted)))

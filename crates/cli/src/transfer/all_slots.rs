@@ -6,10 +6,10 @@ use annulet_ring::{SLOT_COUNT, Slot};
 /// The words of a request.
 pub(crate) type Words = Vec<Vec<u8>>;
 
-/// Returns a key of each slot. Their order spreads over the nodes.
+/// Returns a key of each slot. Their order spreads over the nodes, and their hash tags keep them out of key groups.
 pub(crate) fn keys() -> Vec<Vec<u8>> {
     let mut is_known = vec![false; SLOT_COUNT];
-    let keys = (0_u32..).map(|number| number.to_string().into_bytes());
+    let keys = (0_u32..).map(|number| format!("{{{number}}}").into_bytes());
     keys.filter(|key| !std::mem::replace(&mut is_known[Slot::of_key(key).index()], true))
         .take(SLOT_COUNT)
         .collect()

@@ -11,7 +11,7 @@ use super::MissReason;
 
 /// A token is shown only if this many different keys have it, because a key may contain personal data.
 const KEYS_MIN: usize = 10;
-/// A token is shown only if its keys make up at least this share of their database, by count, memory, reads or misses.
+/// A token is shown only if its keys make up at least this share of their database, by count, memory, reads, misses or CPU time.
 const SHARE_MIN: f64 = 0.01;
 /// A longer word with a digit is never shown in full, because it may be a secret.
 const SHORT_TOKEN_BYTES_MAX: usize = 7;
@@ -30,7 +30,7 @@ pub struct KeySample {
     pub hash: u64,
     /// The key, or its beginning and then a byte that is not ASCII.
     pub key: Box<[u8]>,
-    /// The number of keys, reads or misses for which the sample stands.
+    /// The number of keys, reads or misses, or the microseconds per second, for which the sample stands.
     pub weight: f64,
     /// What was observed.
     pub observation: Observation,
@@ -53,6 +53,11 @@ pub enum Observation {
     },
     /// A read has missed the key.
     Miss(MissReason),
+    /// The owner has spent time on a command for the key.
+    Command {
+        /// The duration of that command.
+        micros: f32,
+    },
 }
 
 /// Estimates for a group of keys. Those of several groups or nodes can be added.
@@ -63,6 +68,10 @@ pub struct PrefixCounts {
     pub(super) bytes: f64,
     pub(super) reads: f64,
     pub(super) hits: f64,
+    /// Per second.
+    pub(super) commands: f64,
+    /// Per second.
+    pub(super) cpu_micros: f64,
     /// By [`MissReason`].
     pub(super) misses: [f64; 4],
     /// The number of samples on which `reads` and `hits` rest.
@@ -87,6 +96,10 @@ impl PrefixCounts {
                     sum.hits += weight * f64::from(hit_ratio);
                     sum.read_samples += 1.0;
                 }
+                Observation::Command { micros } => {
+                    sum.cpu_micros += weight;
+                    sum.commands += weight / f64::from(micros);
+                }
                 Observation::Miss(reason) => {
                     sum.misses[reason as usize] += weight;
                     sum.missed_keys += f64::from(missed_keys.insert(hash));
@@ -102,14 +115,17 @@ impl PrefixCounts {
         self.bytes += other.bytes;
         self.reads += other.reads;
         self.hits += other.hits;
+        self.commands += other.commands;
+        self.cpu_micros += other.cpu_micros;
         self.misses.iter_mut().zip(other.misses).for_each(|(sum, misses)| *sum += misses);
         self.read_samples += other.read_samples;
         self.missed_keys += other.missed_keys;
     }
 
-    /// Returns the largest share that this group has of the keys, memory, reads or misses of `whole`.
+    /// Returns the largest share that this group has of the keys, memory, reads, misses or CPU time of `whole`.
     fn importance(&self, whole: &Self) -> f64 {
-        let measures = |it: &Self| [it.keys, it.bytes, it.reads, it.misses.iter().sum()];
+        let measures =
+            |it: &Self| [it.keys, it.bytes, it.reads, it.misses.iter().sum(), it.cpu_micros];
         let pairs = measures(self).into_iter().zip(measures(whole));
         pairs
             .filter(|(_, whole)| *whole > 0.0)

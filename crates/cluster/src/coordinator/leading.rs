@@ -6,6 +6,7 @@ pub(super) mod absence;
 pub(super) mod demotion;
 pub(super) mod drain;
 pub(super) mod failover;
+pub(super) mod grouping;
 pub(super) mod handover;
 mod join;
 pub(super) mod load_balancing;

@@ -1,12 +1,14 @@
 //! Describes the cluster for the status, the dashboard and the metrics. Nothing here changes any state.
 
 pub(super) mod fault_tolerance;
+mod groups;
 pub(super) mod sharding_advice;
 pub(super) mod status;
 pub(super) mod unsettled;
 mod warnings;
 
 use crate::coordinator::api::NameNodeLocation;
+use crate::coordinator::leading::grouping::GroupLearner;
 use crate::coordinator::leading::sharding::PendingSwitch;
 use crate::coordinator::members::failure_detector::FailureDetector;
 use crate::coordinator::recovery::Recovery;
@@ -21,5 +23,6 @@ pub(super) struct Snapshot<'a> {
     pub(super) detector: &'a FailureDetector,
     pub(super) refusals: &'a RecentRefusals,
     pub(super) switch: &'a Option<PendingSwitch>,
+    pub(super) learner: &'a GroupLearner,
     pub(super) namenodes: &'a [NameNodeLocation],
 }

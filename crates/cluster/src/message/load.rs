@@ -6,6 +6,7 @@ use annulet_ring::{Epoch, NodeId, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::{CompressionStats, HealthReport, SpillStats, Traffic, Workload};
+use crate::key_groups::{GroupLoad, GroupSamples};
 use crate::node_lease::RenewalReport;
 use crate::protection::ProtectionReport;
 use crate::sharding::SwitchReport;
@@ -115,6 +116,15 @@ pub struct Load {
     /// The node's report about the database that is being switched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode_switch: Option<SwitchReport>,
+    /// The key groups whose slots the node has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupLoad>,
+    /// The requests that the node has sampled since its previous heartbeat. The NameNode takes them out, so `NODES` shows none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_samples: Option<Box<GroupSamples>>,
+    /// Whether a backup reads the node, or a cluster client may be scanning the nodes one by one. A new group would disturb both.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_scanned: bool,
     /// The databases of which the node serves keys in the other mode, and does not delete them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hidden_databases: Vec<u8>,

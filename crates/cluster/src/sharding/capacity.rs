@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::NodeId;
+use annulet_ring::{KeyPattern, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{ModeSwitch, SwitchSummary};
 
-/// What one member has measured before a switch. The figures about the database cover the slots that the member owns.
+/// What one member has measured before a switch. The figures about the database cover the keys that move, in the slots that the member owns.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Measurement {
     /// The number of keys in the database.
@@ -22,6 +22,9 @@ pub struct Measurement {
     pub new_bytes: BTreeMap<NodeId, u64>,
     /// The part of `new_bytes` that cannot be spilled.
     pub unspillable_bytes: BTreeMap<NodeId, u64>,
+    /// The part of `bytes` that each pattern takes into its group.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pattern_bytes: BTreeMap<KeyPattern, u64>,
     /// Whether the database has hidden keys that no switch may delete.
     pub has_hidden_keys: bool,
     /// The member's eviction policy for the new mode, if it evicts keys that the policy for the old mode keeps.
@@ -62,13 +65,13 @@ impl NodeCapacity {
 pub enum CapacityError {
     /// A node could not hold its part of the database after the switch.
     #[error(
-        "{} would hold {} MB of the database, and lacks {} MB for that; raise its maxmemory",
+        "{} would hold {} MB of the keys that move, and lacks {} MB for that; raise its maxmemory",
         .0.node, .0.needed_mb, .0.missing_mb
     )]
     Maxmemory(Shortage),
     /// A node could not hold the database in both modes during the switch.
     #[error(
-        "{} needs {} MB for its copy of the database during the switch; counting the memory that must stay free, its machine lacks {} MB; free memory there, restart the node with more, delete some keys, or use --flush to delete all keys of the database",
+        "{} needs {} MB for its copy of the keys during the switch; counting the memory that must stay free, its machine lacks {} MB; free memory there, restart the node with more, or delete some keys. With --flush, shard and unshard delete all keys of the database",
         .0.node, .0.needed_mb, .0.missing_mb
     )]
     Machine(Shortage),

@@ -24,7 +24,7 @@ use annulet_store::{
 };
 use smallvec::SmallVec;
 
-use crate::api::database::DatabaseModes;
+use crate::api::database::{DatabaseAccess, DatabaseModes};
 use crate::api::events::EventCollector;
 use crate::api::expiry::Expiry;
 use crate::util::random::Random;
@@ -188,6 +188,14 @@ impl<'a> Context<'a> {
         self.scope.is_none_or(|it| it == slot) && self.holds_slot(slot)
     }
 
+    /// Returns whether the present command [holds](Self::holds) a key that admission has not checked, and no switch has closed or moved it.
+    pub(crate) fn holds_open(&self, key: &[u8]) -> bool {
+        let databases = self.databases();
+        self.holds(key)
+            && (databases.is_open(self.db)
+                || databases.access(self.db, |test| test(key)) == DatabaseAccess::Open)
+    }
+
     pub(crate) fn holds_slot(&self, slot: Slot) -> bool {
         self.locked.binary_search_by_key(&slot, Entries::slot).is_ok()
     }
@@ -200,7 +208,15 @@ impl<'a> Context<'a> {
         let index = self.locked.binary_search_by_key(&slot, Entries::slot).ok()?;
         let entries = self.locked[index].reborrow();
         let random = entries.random(now);
-        Some(SlotContext { now, db, random, position, represented_keys: 0, entries })
+        Some(SlotContext {
+            now,
+            db,
+            random,
+            position,
+            represented_keys: 0,
+            may_have_hidden_keys: false,
+            entries,
+        })
     }
 
     /// Returns the entries of the key's slot.

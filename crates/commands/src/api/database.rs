@@ -1,83 +1,162 @@
-//! The modes of the logical databases, and the rules for commands that name another database.
+//! The modes and groups of the logical databases, and the rules for commands that name another database.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use annulet_catalogue::Flags;
 use annulet_resp::{Error, parse_integer};
-use annulet_ring::ShardedDatabases;
-use annulet_store::Db;
+use annulet_ring::{DATABASES, ShardedDatabases};
+use annulet_store::{AtomicDb, Db, Placement, Relocation, SwitchRestriction};
 
 use crate::api::context::Context;
 use crate::api::spec::Spec;
 
-/// One node's copy of which databases are sharded, and which are open. Readers take no lock.
+/// One node's copy of where the keys of each database belong, and which of them are open.
 ///
-/// The low 32 bits say for each [code](Db::code) whether it is open. The 16 bits above them are the sharded databases, and
-/// the highest 16 bits are the databases whose requests are paused for a switch.
+/// The atomic fields summarize `state`, so that a request takes the lock only while its database is being switched.
 #[derive(Debug)]
-pub struct DatabaseModes(AtomicU64);
+pub struct DatabaseModes {
+    /// By number, the database that a connection selects.
+    selected: [AtomicDb; DATABASES as usize],
+    /// One bit for each database that has closed keys.
+    closed: AtomicU16,
+    is_paused: AtomicBool,
+    state: RwLock<ModesState>,
+}
 
-/// Whether a command may use a database in the mode for which it was sent.
+#[derive(Debug)]
+struct ModesState {
+    placement: Placement,
+    /// By number, the group before the latest change. The requests that were not held for that change may still carry it.
+    former_groups: [Db; DATABASES as usize],
+}
+
+/// Whether a command may use its keys in the slots for which it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DatabaseAccess {
     /// The command may run.
     Open,
-    /// The database is being switched. It will open again, in either mode.
+    /// Some of its keys are being switched. They will open again, in their old or their new slots.
     Closed,
-    /// The database has the other mode now.
+    /// Some of its keys have another code or another slot now.
     Switched,
 }
 
 impl DatabaseModes {
-    pub(crate) const fn new(sharded: ShardedDatabases) -> Self {
-        let bits = sharded.bits();
-        Self(AtomicU64::new((bits as u64) << 32 | (!bits as u64) << 16 | bits as u64))
+    pub(crate) const fn new() -> Self {
+        let placement = Placement::new(ShardedDatabases::DEFAULT);
+        let mut selected = [const { AtomicDb::new(Db::new(0).unwrap()) }; DATABASES as usize];
+        let mut number = 1;
+        while let Some(db) = Db::select(number, placement.sharded) {
+            selected[number as usize] = AtomicDb::new(db);
+            number += 1;
+        }
+        let state = RwLock::new(ModesState { placement, former_groups: placement.groups });
+        Self { selected, closed: AtomicU16::new(0), is_paused: AtomicBool::new(false), state }
+    }
+
+    fn state(&self) -> RwLockReadGuard<'_, ModesState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the present placement.
+    pub fn placement(&self) -> Placement {
+        self.state().placement
     }
 
     /// Returns the sharded databases.
-    #[inline]
     pub fn sharded(&self) -> ShardedDatabases {
-        ShardedDatabases::from_bits((self.0.load(SeqCst) >> 32) as u16)
+        self.state().placement.sharded
     }
 
-    /// Replaces the modes. `is_open` says for each database of both kinds whether it admits commands. `paused` is the number of the
-    /// database whose new requests have to wait, if any.
-    pub fn set(&self, sharded: ShardedDatabases, paused: Option<u8>, is_open: impl Fn(Db) -> bool) {
-        let open: u64 = Db::all().filter(|db| is_open(*db)).map(|db| 1 << db.code()).sum();
-        let paused = paused.map_or(0, |db| 1 << (48 + db));
-        self.0.store(paused | u64::from(sharded.bits()) << 32 | open, SeqCst);
+    /// Replaces the placement.
+    pub fn set(&self, placement: Placement) {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        for (number, new) in placement.groups.into_iter().enumerate() {
+            if !state.placement.groups[number].is_identical(new) {
+                state.former_groups[number] = state.placement.groups[number];
+            }
+            self.selected[number].store(placement.select(new));
+        }
+        state.placement = placement;
+        // These come last, and are read first. So a request that finds a switch ended also finds its outcome.
+        let closed = placement.restricted(SwitchRestriction::Closed);
+        self.closed.store(closed.map_or(0, |it| 1 << it.from.number()), SeqCst);
+        self.is_paused.store(placement.restricted(SwitchRestriction::Paused).is_some(), SeqCst);
     }
 
-    /// Returns the number of the database whose new requests have to wait for a switch, if any.
+    /// Returns whether some new requests have to wait for a switch.
     #[inline]
-    pub fn paused(&self) -> Option<u8> {
-        let paused = self.0.load(SeqCst) >> 48;
-        (paused != 0).then(|| paused.trailing_zeros() as u8)
+    pub fn is_paused(&self) -> bool {
+        self.is_paused.load(SeqCst)
     }
 
-    /// Returns whether some database is closed.
+    /// Returns the switch for whose moving keys new requests have to wait, if any.
+    pub fn paused(&self) -> Option<Relocation> {
+        self.is_paused().then(|| self.state().placement.restricted(SwitchRestriction::Paused))?
+    }
+
+    /// Returns whether some keys are closed.
     pub fn is_any_closed(&self) -> bool {
-        Db::all().any(|db| self.access(db) == DatabaseAccess::Closed)
+        self.closed.load(SeqCst) != 0
     }
 
-    /// Returns whether a command may use `db`. An answer of `Open` holds for a slot while that slot is locked or checked out.
+    /// Returns whether `db` is as a connection would select it now, and has no closed key. That holds for a slot while the slot is
+    /// locked or checked out.
     #[inline(always)]
-    pub fn access(&self, db: Db) -> DatabaseAccess {
-        let open = self.0.load(SeqCst);
-        if open >> db.code() & 1 == 1 {
-            DatabaseAccess::Open
-        } else if open >> db.in_other_mode().code() & 1 == 1 {
-            DatabaseAccess::Switched
-        } else {
-            DatabaseAccess::Closed
+    pub fn is_open(&self, db: Db) -> bool {
+        self.closed.load(SeqCst) >> db.number() & 1 == 0 && self.current(db).is_identical(db)
+    }
+
+    /// Returns whether a command may use some keys of `db`. `has_key` says whether one of them passes a test. An answer of `Open` holds
+    /// for a slot while that slot is locked or checked out.
+    #[cold]
+    pub fn access(
+        &self,
+        db: Db,
+        has_key: impl Fn(&dyn Fn(&[u8]) -> bool) -> bool,
+    ) -> DatabaseAccess {
+        let placement = self.placement();
+        let differs = |other: Db| {
+            !db.is_identical(other) && (db != other || has_key(&|key| !db.places_alike(other, key)))
+        };
+        match placement
+            .restricted(SwitchRestriction::Closed)
+            .filter(|it| it.from.number() == db.number())
+        {
+            Some(Relocation { from, to }) if differs(from) || differs(to) => DatabaseAccess::Closed,
+            None if differs(placement.select(db)) => DatabaseAccess::Switched,
+            Some(_) | None => DatabaseAccess::Open,
         }
     }
 
     /// Returns the database that the number of `db` means now.
     #[inline]
     pub fn current(&self, db: Db) -> Db {
-        Db::select(db.number(), self.sharded()).unwrap_or(db)
+        self.selected[usize::from(db.number())].load()
+    }
+
+    /// Returns `db` in the same mode, and with the group that it has now.
+    pub fn regrouped(&self, db: Db) -> Db {
+        Some(self.current(db)).filter(|it| *it == db).unwrap_or(db)
+    }
+
+    /// Adds the patterns to a database that [another node has sent](Db::from_wire). That node may be one change ahead or behind.
+    #[inline]
+    pub fn resolve(&self, sent: Db) -> Db {
+        Some(self.current(sent))
+            .filter(|it| it.to_wire() == sent.to_wire())
+            .unwrap_or_else(|| self.resolve_other(sent))
+    }
+
+    #[cold]
+    fn resolve_other(&self, sent: Db) -> Db {
+        let ModesState { placement, former_groups } = &*self.state();
+        let number = usize::from(sent.number());
+        let known = [placement.groups[number], former_groups[number]].into_iter();
+        let mut known = known.chain(placement.switch.map(|(it, _)| it.to));
+        known.find(|it| it.to_wire() == sent.to_wire()).unwrap_or_else(|| sent.with_unknown_group())
     }
 }
 
@@ -91,12 +170,19 @@ pub(crate) fn parse(word: &[u8], sharded: ShardedDatabases) -> Result<Db, Error>
         .ok_or(Error::DbIndexOutOfRange)
 }
 
+/// Reads the number of a database that a command on keys names, and returns that database with its group.
+pub(crate) fn parse_other(cx: &Context<'_>, word: &[u8]) -> Result<Db, Error> {
+    let db = parse(word, cx.databases().sharded())?;
+    Ok(if db == cx.db() { cx.db() } else { cx.databases().regrouped(db) })
+}
+
 /// Interrupts a MOVE or COPY to another database unless that is open, the new key's slot is locked, and both databases are of the same
 /// kind. The node has checked its memory only for the kind of the selected database.
 pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
-    let is_open = other == cx.db() || cx.databases().access(other) == DatabaseAccess::Open;
-    let is_locked = other.kind() == cx.db().kind() && cx.in_db(other, |cx| cx.holds(key));
-    (is_open && is_locked).then_some(()).ok_or(Error::NeedsOtherSlots)
+    // Admission has checked the keys of the selected database.
+    let holds = if other == cx.db() { Context::holds } else { Context::holds_open };
+    let is_locked = other.kind() == cx.db().kind() && cx.in_db(other, |cx| holds(cx, key));
+    is_locked.then_some(()).ok_or(Error::NeedsOtherSlots)
 }
 
 /// Refuses FLUSHALL in a transaction or a script, for which the other databases are not locked: they may be on other nodes.

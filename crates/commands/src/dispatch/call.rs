@@ -27,11 +27,12 @@ pub(super) fn call(
     cx.nested()?.check()?;
     let supervisor = cx.nested()?.supervisor;
     let start = reply.position();
-    supervisor.observe(spec, args, cx.nested()?.progress.is_in_script);
+    let is_in_script = cx.nested()?.progress.is_in_script;
+    supervisor.observe(spec, args, is_in_script);
     let began = supervisor.start_timer(spec, args);
     let mut outcome = if spec.is_script() {
         run(cx, spec, args, reply)
-    } else if !holds_keys(cx, spec, args) {
+    } else if !holds_keys(cx, spec, args, is_in_script) {
         run_remotely(cx, spec, args, reply)
     } else if spec.is_slow_with(args) && cx.budget(Cost::Unknown).is_err() {
         Err(Error::NeedsOffload)
@@ -71,9 +72,13 @@ pub(super) fn call(
 }
 
 /// Returns whether all that a command names is in the locked slots.
-fn holds_keys(cx: &Context<'_>, spec: &Spec, args: Args<'_>) -> bool {
+fn holds_keys(cx: &Context<'_>, spec: &Spec, args: Args<'_>, is_in_script: bool) -> bool {
     match spec.run {
         Run::Slots { .. } | Run::Scan => cx.db().slot().is_some_and(|slot| cx.holds_slot(slot)),
+        // An unsharded database has been checked as a whole.
+        _ if is_in_script && !cx.db().is_unsharded() => {
+            spec.keys.positions(args).all(|at| cx.holds_open(args.at(at)))
+        }
         _ => spec.keys.positions(args).all(|at| cx.holds(args.at(at))),
     }
 }

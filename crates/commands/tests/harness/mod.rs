@@ -14,7 +14,7 @@ use annulet_resp::metrics::InfoWriter;
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use annulet_ring::ShardedDatabases;
 use annulet_ring::{Slot, SlotSet};
-use annulet_store::{Db, Keyspace, UnixMillis};
+use annulet_store::{Db, Keyspace, Placement, UnixMillis};
 use bytes::BytesMut;
 
 /// One client connected to one server that owns every slot.
@@ -121,7 +121,7 @@ impl Harness {
                     temporary_bytes_max: self.temporary_bytes_max.into(),
                     ..annulet_commands::CommandLimits::new(self.maxmemory)
                 };
-                limits.databases.set(ShardedDatabases::ALL, None, |db| !db.is_unsharded());
+                limits.databases.set(Placement::new(ShardedDatabases::ALL));
                 let mut cx = Context::new(now, db, guards.iter_mut().map(|guard| guard.entries()));
                 cx.set_limits(&limits);
                 if self.limits_cost {
@@ -144,8 +144,15 @@ impl Harness {
                     while let Some(position) = next {
                         let mut guard = self.keyspace.lock(slot);
                         let entries = guard.entries();
-                        let mut cx =
-                            SlotContext { now, db, random, position, represented_keys: 0, entries };
+                        let mut cx = SlotContext {
+                            now,
+                            db,
+                            random,
+                            position,
+                            represented_keys: 0,
+                            may_have_hidden_keys: false,
+                            entries,
+                        };
                         next = run(&mut cx, args, &mut gather);
                     }
                 }
@@ -178,7 +185,15 @@ impl Harness {
             let mut guard = self.keyspace.lock(cursor.slot());
             let entries = guard.entries();
             scan.step(
-                &SlotContext { now, db, random: 0, position: 0, represented_keys: 0, entries },
+                &SlotContext {
+                    now,
+                    db,
+                    random: 0,
+                    position: 0,
+                    represented_keys: 0,
+                    may_have_hidden_keys: false,
+                    entries,
+                },
                 &mut scanned,
             );
             while !scan.compare(&mut scanned, 100) {}

@@ -2,13 +2,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::Access;
 use annulet_cluster::slot::SlotState;
 use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, exec_abort};
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
-use super::call::{Call, NotRun, changes_only_watchers, disk_error, needs_commit, no_replicas};
+use super::call::{
+    Call, NotRun, changes_only_watchers, disk_error, has_key, needs_commit, no_replicas,
+};
 use super::key_locks::{self, LockRefusal};
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
@@ -39,7 +42,7 @@ pub(super) enum Refusal {
     NoReplicas,
     /// The client gets `-MISCONF`.
     Disk(DiskFault),
-    /// The client gets `-TRYAGAIN`: the command was sent for the mode that its database had before a switch.
+    /// The client gets `-TRYAGAIN`: the command was sent for the mode or the slots that its keys had before a switch.
     ModeSwitched,
     /// The command is a step of a transaction, and ends its attempt.
     Step(StepRefusal),
@@ -82,10 +85,12 @@ impl Refusal {
     }
 }
 
-/// Returns the reply to a command whose database has got the other mode.
+/// Returns the reply to a command whose keys a switch has moved.
 pub(super) fn switched_error(call: &Call<'_>) -> Error {
-    let reason =
-        format!("The mode of database {} was switched while the command was under way", call.db);
+    let reason = format!(
+        "The mode or the key group of database {} was switched while the command was under way",
+        call.db
+    );
     // The first attempt of a retry may have run.
     match call.spec.is_write() && call.dedup.is_some_and(|it| it.lost.is_some()) {
         true => Error::Indeterminate { reason },
@@ -180,18 +185,12 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             _ => Err(stalled(Stall::Migration)),
         },
         Access::Run if !node.network.lease.covers(call.now) => Err(stalled(Stall::NoLease)),
-        // The mode is read under the slot's lock, which the count for a switch takes too. So that count misses no write (R30).
+        // The placement is read under the slot's lock, which the close for a switch takes too. So the copy misses no write (R30).
         Access::Run
-            if let access @ (DatabaseAccess::Closed | DatabaseAccess::Switched) = node.memory.commands.databases.access(call.db)
-                // Watchers and intents have to be removed in any mode.
-                && !std::ptr::eq(call.spec, &UNWATCH_KEYS)
-                && !call.is_finishing() =>
+            if !node.memory.commands.databases.is_open(call.db)
+                && let Err(refusal) = check_placement(node, call) =>
         {
-            Err(if access == DatabaseAccess::Closed {
-                stalled(Stall::ModeSwitch)
-            } else {
-                Refusal::ModeSwitched
-            })
+            Err(refusal)
         }
         Access::Run if guard.is_checked_out() => {
             // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
@@ -233,6 +232,30 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             }
         }
         Access::Run => Ok(()),
+    }
+}
+
+/// Checks a command whose database is closed for a switch, or has been switched since the command was routed.
+#[cold]
+fn check_placement(node: &Node, call: &Call<'_>) -> Result<(), Refusal> {
+    let databases = &node.memory.commands.databases;
+    let keeps_mode = databases.current(call.db) == call.db
+        && databases.paused().is_none_or(|it| !it.changes_mode());
+    // Intents have to be removed in any case, and so have the watchers of another mode. Other watchers move with their keys.
+    if call.is_finishing()
+        || std::ptr::eq(call.spec, &UNWATCH_KEYS) && !keeps_mode
+        || mutant::is(Mutant::M33)
+    {
+        return Ok(());
+    }
+    match databases.access(call.db, |test| has_key(call.spec, call.args, test)) {
+        DatabaseAccess::Open => Ok(()),
+        DatabaseAccess::Closed => Err(stalled(Stall::ModeSwitch)),
+        // A script has met a key that it did not declare. Its next attempt uses the new patterns.
+        DatabaseAccess::Switched if keeps_mode && call.step.is_some_and(Step::holds_locks) => {
+            Err(Refusal::Step(StepRefusal::Denied))
+        }
+        DatabaseAccess::Switched => Err(Refusal::ModeSwitched),
     }
 }
 

@@ -134,7 +134,7 @@ async fn wait_for_element(
             }
             Err(Refusal::NotRun(NotRun::Stalled(stall)))
                 if refuses_writes || stall.ends_by_itself(node.network.has_namenode()) => {}
-            // The node of the client sends the request again, in the new mode.
+            // The node of the client sends the request again, to its new slot.
             Err(Refusal::ModeSwitched) => return WaitOutcome::NotRun,
             Err(refusal) => return refuse(refusal, &call, request.version, hold),
         }
@@ -178,7 +178,6 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
         && !node.slots.fence.rejects(slot, request.routed_by)
         && !is_orphaned(node, request)
         && !is_given_up(node, request)
-        && node.memory.commands.databases.current(request.db) == request.db
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
         let mut will_be_admitted = false;

@@ -1,6 +1,8 @@
 //! A command on keys with its arguments, and the reasons why it may not run now.
 
-use annulet_commands::{Group, Run, Spec, UNWATCH_KEYS, WATCH_KEYS, exec_abort};
+use annulet_commands::{
+    CommandTable, Group, Run, Spec, UNWATCH_KEYS, WATCH_KEYS, exec_abort, visit_keys,
+};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Version};
 use annulet_ring::Slot;
@@ -162,6 +164,21 @@ pub(crate) fn slots_of(spec: &Spec, db: Db, args: Args<'_>) -> Slots {
         slots.dedup();
     }
     slots
+}
+
+/// Returns whether a key that a request names passes a test. A command on the whole database, such as SCAN, names all keys.
+pub(crate) fn has_key(spec: &Spec, args: Args<'_>, test: &dyn Fn(&[u8]) -> bool) -> bool {
+    let mut is_found = matches!(spec.run, Run::Slots { .. } | Run::Scan);
+    visit_keys(&CommandTable, spec, args, |key, _, _| is_found = is_found || test(key));
+    is_found
+}
+
+/// Returns whether a cluster client gets `-CROSSSLOT` for a command that has these `slots`. Key groups make no difference to that.
+pub(crate) fn crosses_hash_slots(spec: &Spec, db: Db, args: Args<'_>, slots: &[Slot]) -> bool {
+    match db.group() {
+        None => slots.len() > 1,
+        Some(_) => slots_of(spec, db.without_group(), args).len() > 1,
+    }
 }
 
 /// Returns the error for a command that may have run.

@@ -2,7 +2,7 @@
 
 use std::mem::take;
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use annulet_commands::{Flags, PartialResult, Run, SlotSelection};
@@ -19,6 +19,7 @@ use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invocation::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::node::Node;
+use crate::state::mode_switch::LocalSwitch;
 use crate::state::stall::Stall;
 use crate::util::time_slice::TimeSlice;
 
@@ -130,15 +131,17 @@ impl Drop for FlushGuard<'_> {
     }
 }
 
-/// Keeps FLUSHALL apart from a switch of a database's mode, because it deletes hidden keys too. Must be called with the slot locked.
+/// Keeps a flush apart from a switch whose hidden keys it would delete. Must be called with the slot locked.
 ///
-/// FLUSHALL aborts the switch. Once a database is closed, this node may have reported its part already, so FLUSHALL waits instead.
-fn check_flush_of_all_databases(node: &Node, call: &Call<'_>) -> Result<(), Refusal> {
-    if call.spec.is_flush() && call.spec.flags.contains(Flags::ALL_DATABASES) {
+/// The flush aborts the switch. Once keys are closed, this node may have reported its part already, so the flush waits instead.
+fn check_flush(node: &Node, call: &Call<'_>) -> Result<(), Refusal> {
+    let LocalSwitch { accepted_attempt, target, .. } = &node.migration.mode_switch;
+    let has_copy = || accepted_attempt.load(SeqCst) != 0 && call.db == target.load();
+    if call.spec.is_flush() && (call.spec.flags.contains(Flags::ALL_DATABASES) || has_copy()) {
         if node.memory.commands.databases.is_any_closed() {
             return Err(Refusal::NotRun(NotRun::Stalled(Stall::ModeSwitch)));
         }
-        node.migration.mode_switch.accepted_attempt.store(0, Relaxed);
+        accepted_attempt.store(0, SeqCst);
     }
     Ok(())
 }
@@ -198,7 +201,7 @@ pub(crate) async fn gather_local(
         while let Some(position) = next {
             let mut invocation = Invocation::new(node);
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
-                check_flush_of_all_databases(node, call)?;
+                check_flush(node, call)?;
                 Ok(locked.step(call, position, random, |it| {
                     it.represented_keys = represented_keys;
                     run(it, call.args, &mut part.gather)

@@ -334,6 +334,8 @@ impl<'n> Invocation<'n> {
             stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
             if let Some(key) = key {
                 stats.sample_key(slot, call.db, key, self.report.timing.weight, began_nanos);
+                stats.group_samples.add_call(call.spec, call.db, key, self.report.timing.weight);
+                self.node.memory.analysis.sample_command(call.db, key, self.report.timing);
                 if !call.spec.is_write() || call.spec.runs_other_commands() {
                     let all = context.hits().saturating_add(context.misses());
                     // The keys of a command such as MGET may have different prefixes.

@@ -3,7 +3,6 @@
 //! [`admit`](super::admission::admit) locks and checks one slot. For a read such as DBSIZE, [`read_counts`] makes the same checks
 //! for the whole node, and locks nothing but the store's counters. Each slot that would make the read wait is left to `admit`.
 
-use annulet_commands::DatabaseAccess;
 use annulet_ring::SlotSet;
 use annulet_store::ServedCounts;
 
@@ -33,7 +32,8 @@ pub(super) fn read_counts<T>(
     // These checks follow the read, so that they cover every change that the read has seen.
     if node.slots.fence.may_reject(call.routed_by)
         || !node.network.lease.covers(call.now)
-        || node.memory.commands.databases.access(call.db) != DatabaseAccess::Open
+        || !node.memory.commands.databases.is_open(call.db)
+        || node.migration.mode_switch.sweeps.may_have_hidden_keys(&node.slots.fence, call.db, None)
     {
         return None;
     }

@@ -126,10 +126,23 @@ impl<'n> LockedSlots<'_, 'n> {
         #[cfg(annulet_sim)]
         let before = crate::sim_hooks::sequences(self.guards);
         self.collect_published_changes();
+        let node = self.invocation.node;
         let entries = self.guards[0].entries();
         let Call { now, db, .. } = *call;
-        let result =
-            step(&mut SlotContext { now, db, random, position, represented_keys: 0, entries });
+        let may_have_hidden_keys = node.migration.mode_switch.sweeps.may_have_hidden_keys(
+            &node.slots.fence,
+            db,
+            Some(entries.slot()),
+        );
+        let result = step(&mut SlotContext {
+            now,
+            db,
+            random,
+            position,
+            represented_keys: 0,
+            may_have_hidden_keys,
+            entries,
+        });
         #[cfg(annulet_sim)]
         self.sim_record(call, before);
         result

@@ -1,14 +1,16 @@
-//! The owner's part of a [switch](annulet_cluster::sharding) of a database's mode: stores the copy, counts the keys before the commit,
-//! and deletes the hidden keys afterwards.
+//! The owner's part of a [switch](annulet_cluster::sharding): stores the copy, closes the slots before the commit, and deletes the hidden
+//! keys afterwards.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use annulet_commands::{PartialResult, Run, resolve};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Version};
 use annulet_ring::{Slot, SlotSet};
-use annulet_store::{Db, SpilledValue, UnixMillis, split_effects};
+use annulet_store::{
+    Db, Relocation, SpilledValue, TransactionId, UnixMillis, WatchToken, split_effects,
+};
 
 use super::admission::admit;
 use super::call::{Call, RequestHead};
@@ -23,6 +25,8 @@ use crate::util::time_slice::TimeSlice;
 const PART_BYTES_MAX: usize = 16 * 1024;
 /// The spilled values that one such part changes may take this many bytes in memory.
 const PINNED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// A step that has deleted this many keys waits for the replicas before the next step in its slot.
+const PACED_KEYS_MIN: u64 = 256;
 /// How long a switch waits for the replicas, in milliseconds.
 const REPLICAS_TIMEOUT_MS: u64 = 20_000;
 /// The code of the error with which a node refuses the copy of an attempt that has ended for it.
@@ -45,18 +49,46 @@ pub(crate) async fn lock_when_free(node: &Node, slot: Slot) -> Result<SlotLock<'
     }
 }
 
-/// Applies a part of the copy of a switch to the hidden database `db`, and waits until all replicas have it. That wait keeps the sender
+/// Locks a slot in order to write a part of the copy of `attempt`.
+async fn lock_for_copy(node: &Node, attempt: u64, slot: Slot) -> Result<SlotLock<'_>, Error> {
+    let guard = lock_when_free(node, slot).await?;
+    // Read under the slot's lock: a late part must not return after the hidden keys were deleted, or be applied after a flush.
+    if node.migration.mode_switch.accepted_attempt.load(SeqCst) != attempt {
+        return Err(Error::Other(format!("{ATTEMPT_ENDED} the switch has ended")));
+    }
+    match guard.companion().may_write() {
+        true => Ok(guard),
+        false => Err(Error::other("ERR a slot has changed its owner")),
+    }
+}
+
+/// Registers a watcher of a moving key in the key's new slot.
+///
+/// # Errors
+/// When the attempt has ended.
+pub(crate) async fn copy_watcher(
+    node: &Node,
+    attempt: u64,
+    key: &[u8],
+    watcher: WatchToken,
+) -> Result<(), Error> {
+    let db = node.migration.mode_switch.target.load();
+    lock_for_copy(node, attempt, db.slot_of(key)).await?.entries().add_watchers(
+        db,
+        key,
+        vec![watcher],
+    );
+    Ok(())
+}
+
+/// Applies a part of the copy of a switch, and waits until all replicas have it. That wait keeps the sender
 /// from outrunning the replicas, and makes the copy survive a failover in async mode too.
 ///
 /// # Errors
 /// When the attempt has ended, or this node cannot store the copy. Some effects may have been applied.
-pub(crate) async fn apply_copy(
-    node: &Node,
-    attempt: u64,
-    db: Db,
-    mut effects: &[u8],
-) -> Result<(), Error> {
+pub(crate) async fn apply_copy(node: &Node, attempt: u64, mut effects: &[u8]) -> Result<(), Error> {
     let failed = |reason: &str| Error::Other(format!("ERR {reason}"));
+    let db = node.migration.mode_switch.target.load();
     if let Some(log) = node.durability.log() {
         node.slots.wait_while(|| log.has_backpressure() && log.fault().is_none()).await;
         log.fault().map_or(Ok(()), |fault| Err(fault.error()))?;
@@ -71,14 +103,7 @@ pub(crate) async fn apply_copy(
     while !effects.is_empty() {
         let (slot, part, _) = split_effects(db, effects, PART_BYTES_MAX)
             .ok_or_else(|| failed("the copy is malformed"))?;
-        let mut guard = lock_when_free(node, slot).await?;
-        // Read under the slot's lock: a late part must not return after the hidden keys were deleted, or be applied after a FLUSHALL.
-        if node.migration.mode_switch.accepted_attempt.load(Relaxed) != attempt {
-            return Err(Error::Other(format!("{ATTEMPT_ENDED} the switch has ended")));
-        }
-        if !guard.companion().may_write() {
-            return Err(failed("a slot has changed its owner"));
-        }
+        let mut guard = lock_for_copy(node, attempt, slot).await?;
         let inputs = guard.entries().spilled_for_effects(part, PINNED_BYTES_MAX);
         let Some(pinned): Option<Vec<_>> =
             inputs.values.iter().map(SpilledValue::try_pin).collect()
@@ -112,17 +137,16 @@ pub(crate) async fn await_replicas(node: &Node, slots: &SlotSet) -> Result<(), E
     }
 }
 
-/// Prepares `slots` for a switch of the closed database `old`, and returns their numbers of keys in the old and in the new mode. It waits
-/// until this node serves each slot, and until the slot has no running command and no read lease in any database.
+/// Prepares `slots` for a switch whose keys are closed, and returns their numbers of keys in the old and in the new mode. It waits until
+/// this node serves each slot, and until the slot has no read lease, and no command or intent from before the close.
 ///
 /// # Errors
 /// When a replica or the log has not confirmed what was counted.
 pub(crate) async fn prepare_switch(
     node: &Node,
-    old: Db,
+    switch @ Relocation { from: old, to: new }: Relocation,
     slots: impl Iterator<Item = Slot>,
 ) -> Result<[u64; 2], NotAcknowledged> {
-    let new = old.in_other_mode();
     let mut counts = [0; 2];
     let mut ticket = Ticket::default();
     let mut time_slice = TimeSlice::new();
@@ -130,6 +154,7 @@ pub(crate) async fn prepare_switch(
     // All recalls begin now. With one round trip for each slot, thousands of hot keys would make every switch time out.
     node.slots.read_leases.recall_slots(slots.iter().copied());
     for slot in slots {
+        let mut intents: Option<Vec<TransactionId>> = None;
         let mut try_count = || {
             // A command that was admitted before the close holds this lock, or has checked the slot out.
             let mut guard = node.slots.keyspace().lock(slot);
@@ -137,14 +162,19 @@ pub(crate) async fn prepare_switch(
                 node.slots.busy.await_slot(slot);
                 return false;
             }
-            // A closed database gets no new locks, and a transaction that loses a workspace starts again. The place in the queue makes the end of the others wake this task.
             let mut entries = guard.entries();
-            entries.drop_workspaces(|_| true);
-            if entries.ledger_records().iter().any(|it| it.attempt.anchor != slot) {
+            // Closed keys get no new locks, so only the present ones matter. A transaction that loses a workspace starts again.
+            let intents = intents.get_or_insert_with(|| {
+                entries.drop_workspaces(|_| true);
+                let attempts = entries.ledger_records().iter().map(|it| it.attempt);
+                attempts.filter(|it| it.anchor != slot).map(|it| it.id).collect()
+            });
+            if intents.iter().any(|id| entries.ledger_record(*id).is_some()) {
+                // The place in the queue makes the end of the intents wake this task.
                 entries.join_queue(0, 0, &[]);
                 return false;
             }
-            // A closed database gets no new read leases, because a grant needs admission.
+            // No read lease is granted during the pause.
             if !guard.companion().serves()
                 || node.slots.read_leases.recall_slots([slot].into_iter())
             {
@@ -152,7 +182,9 @@ pub(crate) async fn prepare_switch(
             }
             // A watcher in the new mode dates from before the previous switch, and has missed all writes since then. Its transaction
             // has to fail whether or not this switch is committed.
-            guard.entries().unwatch_database(new);
+            if switch.changes_mode() {
+                guard.entries().unwatch_database(new);
+            }
             for (count, db) in counts.iter_mut().zip([old, new]) {
                 *count += guard.entries().len(db) as u64;
             }
@@ -200,6 +232,37 @@ pub(crate) async fn discard_hidden_keys(
         time_slice.step().await;
     }
     true
+}
+
+/// Deletes the keys of `db` that a change of its group has left in one slot, and returns their number. Returns `None` if the slot cannot be
+/// written now, so that some keys may be left. No copy may be accepted meanwhile.
+pub(crate) async fn discard_misplaced_keys(
+    node: &Node,
+    db: Db,
+    slot: Slot,
+    time_slice: &mut TimeSlice,
+) -> Option<u64> {
+    let mut deleted = 0;
+    let mut next = Some(0);
+    while let Some(position) = next {
+        let is_log_ready =
+            node.durability.log().is_none_or(|it| !it.has_backpressure() && it.fault().is_none());
+        let mut guard =
+            node.slots.lock(slot).filter(|it| is_log_ready && it.companion().may_write())?;
+        let mut entries = guard.entries();
+        let keys_before = entries.len(db);
+        next = entries.discard_misplaced(db, position);
+        let keys = (keys_before - entries.len(db)) as u64;
+        let garbage = guard.take_garbage();
+        drop(guard);
+        node.memory.free_large(garbage);
+        deleted += keys;
+        if next.is_some() && keys >= PACED_KEYS_MIN {
+            pace_deletions(node, &SlotSet::from_iter([slot])).await;
+        }
+        time_slice.step().await;
+    }
+    Some(deleted)
 }
 
 /// Waits for the replicas of `slots`. Otherwise the deletions of hidden keys would queue up before the writes of clients.

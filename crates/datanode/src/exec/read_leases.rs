@@ -87,7 +87,10 @@ fn leasable_key(
 fn may_lease(node: &Node, guard: &SlotLock<'_>, key: &LeasedKey, now: UnixMillis) -> bool {
     let has_replica_leases =
         !guard.is_replicated() || node.durability.replication.has_leases(key.slot);
-    node.network.lease.covers(now) && key.may_lease(guard.companion(), has_replica_leases, now.0)
+    // A switch waits until all leases of a slot have ended, also those on keys that it has not closed.
+    !node.memory.commands.databases.is_paused()
+        && node.network.lease.covers(now)
+        && key.may_lease(guard.companion(), has_replica_leases, now.0)
 }
 
 /// Runs a read on its locked slot. Returns `None` if it fails, is slow, or has a long reply.

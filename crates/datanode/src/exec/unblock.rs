@@ -227,10 +227,11 @@ pub(super) fn call_of(request: &BlockedRequest) -> Call<'_> {
     }
 }
 
-/// Returns whether the node of the client may no longer wait for the answer to a request, because it has sent a retry or has
-/// not renewed its lease.
+/// Returns whether the node of the client may no longer wait for the answer to a request, because it has sent a retry, has
+/// not renewed its lease, or is about to follow a switch of the database.
 pub(super) fn is_given_up(node: &Node, request: &BlockedRequest) -> bool {
     request.lacks_lease()
+        || !node.memory.commands.databases.current(request.db).is_identical(request.db)
         || request.dedup.as_ref().is_some_and(|it| node.durability.dedup.is_fenced(it))
 }
 

@@ -60,7 +60,7 @@ pub(super) fn execute(
         });
         // An event leaves with the writes of its slot, which keeps the order of each key's events.
         for event in trial.events {
-            let slot = event.db.slot_of(&event.key);
+            let slot = call.db.slot_of(&event.key);
             let index = context.slots().binary_search_by_key(&slot, Entries::slot).unwrap_or(0);
             let messages = invocation.node.pubsub.key_events.messages(vec![event]);
             trial.workspaces[index].record.payload.append(&mut messages::encode(&messages));

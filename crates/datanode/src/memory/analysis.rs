@@ -2,7 +2,7 @@
 //!
 //! - The store reports all uses of a few keys. The housekeeping thread feeds them to the [`Forecaster`], which finds the reason for
 //!   each miss and forecasts the hit ratio.
-//! - The reads that are timed anyway give the hit ratio of each prefix. Unlike the first sample, they include the hot keys.
+//! - The reads that are timed anyway give the hit ratio of each prefix, and all timed commands its CPU time. Unlike the first sample, they include the hot keys.
 //! - For each report, some [stored keys](stored_keys) are drawn. They give the memory of each prefix.
 //!
 //! Keys are grouped into prefixes only for a report, so nothing is stored for each prefix.
@@ -32,19 +32,26 @@ use self::reservoir::Reservoir;
 use self::stored_keys::StoredKeys;
 use super::totals::ShardedBytes;
 use super::{EvictionPolicy, Memory};
+use crate::state::stats::Timing;
 
 /// The forecast begins anew when the node has gained or lost 1/16 of its slots. Load balancing moves fewer.
 const CHANGED_SLOTS_SHARE: usize = 16;
 /// At most one in this many reads is kept as a sample, because that allocates memory on a worker.
 const READS_PER_SAMPLE_MIN: f64 = 256.0;
 
-/// The rate of reads is an average in which a read loses half of its weight in this many seconds.
+/// A sample of a command stands for at least this many microseconds, for the same reason.
+const MICROS_PER_SAMPLE_MIN: f64 = 200.0;
+/// A command counts for at least this many microseconds, because a clock may be too coarse for it.
+const COMMAND_MICROS_MIN: f64 = 0.02;
+/// The rates of reads and commands are averages in which each loses half of its weight in this many seconds.
 const RATE_HALF_LIFE_S: f64 = 30.0;
 
 /// The samples and the latest forecast of a node.
 pub(crate) struct CacheAnalysis {
     forecaster: Mutex<Forecaster>,
     reads: Mutex<Reservoir>,
+    /// The timed commands by their microseconds, and the seconds that they cover. Both fade.
+    commands: Mutex<(Reservoir, f64)>,
     /// The result of the latest round. It has its own lock, so that the metrics do not wait for a round.
     pub(crate) forecast: Mutex<NodeForecast>,
     /// The latest measurement of the node's own sharded keys.
@@ -58,6 +65,7 @@ impl Default for CacheAnalysis {
         Self {
             forecaster: Mutex::new(Forecaster::new(ForecastGap::Started, clock::unix_millis())),
             reads: Mutex::new(Reservoir::with_threshold(READS_PER_SAMPLE_MIN)),
+            commands: Mutex::new((Reservoir::with_threshold(MICROS_PER_SAMPLE_MIN), 0.0)),
             forecast: Mutex::default(),
             sharded_bytes: Mutex::default(),
             reporting: Arc::default(),
@@ -75,6 +83,25 @@ impl CacheAnalysis {
             let read = || Observation::Read { hit_ratio: (f64::from(hits) / lookups) as f32 };
             reads.offer(lookups * calls as f64, |weight| key_sample(db, key, weight, read()));
         }
+    }
+
+    /// Counts a timed command on a key. The sample is dropped if another thread holds the lock.
+    pub(crate) fn sample_command(&self, db: Db, key: &[u8], Timing { nanos, weight }: Timing) {
+        let micros = (nanos as f64 / 1000.0).max(COMMAND_MICROS_MIN);
+        if let Some(mut commands) = self.commands.try_lock() {
+            let command = Observation::Command { micros: micros as f32 };
+            commands.0.offer(micros * weight as f64, |weight| key_sample(db, key, weight, command));
+        }
+    }
+
+    /// Lets the samples of commands grow older by some seconds.
+    fn age_commands(&self, seconds: f64) {
+        let (commands, covered) = &mut *self.commands.lock();
+        let factor = 0.5_f64.powf(seconds / RATE_HALF_LIFE_S);
+        commands.fade(factor);
+        commands.make_room();
+        // The time before the first command does not count, so that a new load shows at its full rate.
+        *covered = if commands.samples.is_empty() { 0.0 } else { *covered * factor + seconds };
     }
 }
 
@@ -105,6 +132,11 @@ pub(crate) fn report(memory: &Memory) -> NodeAnalysis {
     drop(forecaster);
     let scale = report.forecast.reads / report.forecast.evidence.max(1.0);
     samples[stored..].iter_mut().for_each(|sample| sample.weight *= scale);
+    let commands = analysis.commands.lock();
+    let per_second =
+        |it: &KeySample| KeySample { weight: it.weight / commands.1.max(1.0), ..it.clone() };
+    samples.extend(commands.0.samples.iter().map(per_second));
+    drop(commands);
     NodeAnalysis { prefixes: group_by_prefix(&samples), ..report }
 }
 
@@ -125,6 +157,8 @@ pub(crate) struct AnalysisDriver {
     /// Whether the node has had any read.
     has_reads: bool,
     rate: ReadRate,
+    /// The time of the previous round, in milliseconds since boot.
+    stepped_ms: Option<u64>,
 }
 
 /// The present reads per second of a node.
@@ -151,6 +185,9 @@ impl ReadRate {
 impl AnalysisDriver {
     /// Takes the events and counts since the previous round, and publishes a new forecast.
     pub(crate) fn step(&mut self, memory: &Memory) {
+        let boot_ms = clock::boot_millis();
+        let since_ms = boot_ms - self.stepped_ms.replace(boot_ms).unwrap_or(boot_ms);
+        memory.analysis.age_commands(since_ms as f64 / 1000.0);
         let now_ms = clock::unix_millis();
         let view = memory.topology.view();
         let summary = memory.topology.summary(&view);
@@ -195,7 +232,7 @@ impl AnalysisDriver {
             (forecast.curve, forecast.gap) = ([Some(forecast.hits); SIZES.len()], None);
         }
         forecast.evidence = forecast.reads;
-        let rate = self.rate.add(hits + misses, clock::boot_millis());
+        let rate = self.rate.add(hits + misses, boot_ms);
         forecast.scale(rate / forecast.evidence.max(1.0));
         *memory.analysis.forecast.lock() = forecast;
     }

@@ -110,7 +110,7 @@ impl<'a> ImportCapacity<'a> {
     /// Returns whether a slot may have unevictable keys.
     pub(crate) fn may_keep(&self, slot: Slot) -> bool {
         let keeps = |rule: Option<EvictionRule>| rule.is_none_or(|rule| rule.volatile_only);
-        keeps(if Db::is_unsharded_slot(slot) { self.unsharded } else { self.sharded })
+        keeps(self.sharded) || Db::is_unsharded_slot(slot) && keeps(self.unsharded)
     }
 
     /// Returns approximately the bytes of unevictable keys, including those of slots that are arriving. Must not be
@@ -155,12 +155,13 @@ impl<'a> ImportCapacity<'a> {
         if figures.keys == 0 || !self.may_keep(slot) {
             return 0;
         }
-        let (rule, kind) = match Db::is_unsharded_slot(slot) {
-            true => (self.unsharded, DbKind::Unsharded),
-            false => (self.sharded, DbKind::Sharded),
-        };
-        if rule.is_none() {
-            return figures.plain_bytes();
+        // The slot of a database has either all keys of that database, or its key group.
+        let has_unsharded = DbKind::Unsharded.databases().any(|db| figures.database(db).keys > 0);
+        let kind = if has_unsharded { DbKind::Unsharded } else { DbKind::Sharded };
+        match self.evictable_keys(kind) {
+            EvictableKeys::None => return figures.plain_bytes(),
+            EvictableKeys::All => return 0,
+            EvictableKeys::Volatile => {}
         }
         // As if all keys of the slot were of the same size.
         let volatile = kind.databases().map(|db| figures.database(db).expires).sum();

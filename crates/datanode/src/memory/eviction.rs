@@ -130,7 +130,10 @@ impl Memory {
     pub(super) fn dispose_of_evicted(&self, round: EvictionResult) {
         stats::add(&self.evicted, round.garbage.len() as u64);
         stats::add(&self.evicted_bytes, round.bytes);
-        self.pubsub.publish_evicted(round.garbage.evicted());
+        let databases = &self.commands.databases;
+        self.pubsub.publish_evicted(
+            round.garbage.evicted().map(|(db, key)| (databases.regrouped(db), key)),
+        );
         free_here(vec![round.garbage]);
     }
 }

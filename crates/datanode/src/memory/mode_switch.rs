@@ -1,24 +1,52 @@
-//! The memory of a node while the [mode of a database is switched](annulet_cluster::sharding).
+//! The memory of a node while [a database is switched](annulet_cluster::sharding).
 //!
-//! The node holds its part of the database in both modes then. The limit rises by the size of the copy, so the copy neither evicts a key
+//! The node holds its part of the moving keys twice then. The limit rises by the size of the copy, so the copy neither evicts a key
 //! nor makes a write fail. After a restart, and after it has deleted hidden keys, a node keeps the limit raised by the size of those that are left.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_cluster::sharding::{NodeCapacity, Sharding};
+use annulet_cluster::key_groups::KeyGroups;
+use annulet_cluster::sharding::{NodeCapacity, Sharding, SwitchPhase};
 use annulet_net::process;
 use annulet_ring::{DATABASES, Slot};
-use annulet_store::{Db, EvictableKeys};
+use annulet_store::{Db, EvictableKeys, Placement, Relocation, SwitchRestriction};
 
 use super::capacity::ImportCapacity;
 use super::{Memory, policy, spill};
 
+/// Returns where the keys of all databases belong.
+pub(crate) fn placement(sharding: Sharding, groups: &KeyGroups) -> Placement {
+    let mut placement = Placement::new(sharding.sharded);
+    for (number, group) in &groups.0 {
+        let db = &mut placement.groups[usize::from(*number)];
+        *db = db.with_group(group.changes, &group.patterns());
+    }
+    placement.switch = sharding.switch.map(|switch| {
+        let sharded = placement.groups[usize::from(switch.db)];
+        let from = placement.select(sharded);
+        let next =
+            groups.0.get(&switch.db).and_then(|it| Some((it.changes + 1, it.next.as_ref()?)));
+        let to = match next.filter(|_| switch.regroups) {
+            Some((changes, patterns)) => sharded.with_group(changes, patterns),
+            None if from.is_unsharded() => sharded,
+            None => sharded.in_other_mode(),
+        };
+        let restriction = match switch.phase {
+            SwitchPhase::Measuring | SwitchPhase::Copying => SwitchRestriction::None,
+            SwitchPhase::Pausing => SwitchRestriction::Paused,
+            SwitchPhase::Closed => SwitchRestriction::Closed,
+        };
+        (Relocation { from, to }, restriction)
+    });
+    placement
+}
+
 impl Memory {
-    /// Puts the modes of a configuration into effect. Each slot follows them from its next lock on.
-    pub(crate) fn set_modes(&self, sharding: Sharding) {
-        let is_open = |db: Db| sharding.admits(db.number(), !db.is_unsharded());
-        self.slots.keyspace().hide_databases(|db| !is_open(db));
-        self.commands.databases.set(sharding.sharded, sharding.paused(), is_open);
+    /// Puts the modes and the groups of a configuration into effect. Each slot follows them from its next lock on.
+    pub(crate) fn set_placement(&self, sharding: Sharding, groups: &KeyGroups) {
+        let placement = placement(sharding, groups);
+        self.slots.keyspace().set_placement(&placement);
+        self.commands.databases.set(placement);
     }
 
     /// Returns the limit `max`, raised for the copy.
@@ -49,9 +77,12 @@ impl Memory {
                         bytes += stats.bytes;
                         break;
                     };
-                    next = guard.entries().measure(db, position, |_, it| {
-                        bytes += it.spillable_bytes + it.unspillable_bytes
-                    });
+                    next = guard.entries().measure(
+                        Relocation { from: db, to: db },
+                        position,
+                        |_| true,
+                        |_, it| bytes += it.spillable_bytes + it.unspillable_bytes,
+                    );
                 }
             }
         }
@@ -70,13 +101,13 @@ impl Memory {
         }
     }
 
-    /// Lets a copy of the database `old` raise the limit, as far as the machine has room. Returns the node's capacity before the copy.
+    /// Lets the copy of a switch raise the limit, as far as the machine has room. Returns the node's capacity before the copy.
     /// Must not be called with a locked slot.
-    pub(crate) fn begin_copy(&self, old: Db) -> NodeCapacity {
+    pub(crate) fn begin_copy(&self, Relocation { from: old, to: new }: Relocation) -> NodeCapacity {
         let capacity = ImportCapacity::of(self);
         let used_bytes = self.content_bytes();
         // The unsharded databases cannot use the reserve of the sharded ones.
-        let reserve = if old.is_unsharded() { 0 } else { policy::RESERVE.of(self.max()) };
+        let reserve = if new.is_unsharded() { policy::RESERVE.of(self.max()) } else { 0 };
         let limit_bytes = capacity.limit_bytes().saturating_sub(reserve);
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let process_room = signed(policy::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
@@ -92,7 +123,7 @@ impl Memory {
         let keyspace = self.slots.keyspace();
         let allowance = keyspace.copy_bytes().saturating_add(room.max(0).unsigned_abs());
         self.copy_allowance_max.store(allowance, Relaxed);
-        keyspace.count_copy_into(Some(old.in_other_mode()));
+        keyspace.count_copy_into(Some(new));
         // The node may use its `maxmemory` in any case.
         let disk_bytes = spill::capacity_bytes(self);
         let free_bytes = limit_bytes.saturating_sub(disk_bytes + keyspace.used_bytes());

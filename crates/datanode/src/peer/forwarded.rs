@@ -87,9 +87,10 @@ pub(crate) fn run_frames(
     let mut frames = SmallVec::<_, PREFETCHED_KEYS_MAX>::new();
     let mut end = 0;
     while frames.len().max(parsed.key_count()) < PREFETCHED_KEYS_MAX
-        && let Decoded::Frame { frame, length } = ForwardRequest::decode(&input[end..])
+        && let Decoded::Frame { mut frame, length } = ForwardRequest::decode(&input[end..])
     {
         end += length;
+        frame.db = node.memory.commands.databases.resolve(frame.db);
         // No command runs with a malformed step.
         let step = (!frame.step.is_empty()).then(|| Step::decode(frame.step).map(Box::new));
         let requests = if step == Some(None) { &[] } else { frame.requests };

@@ -327,10 +327,13 @@ fn block(
         ids,
         tracker_id,
     } = BlockRequest::decode(args)?;
+    let db = node.memory.commands.databases.resolve(db);
     let args = parse_request(request)?;
     let spec = annulet_commands::resolve(args.as_args()).ok()?;
     let slots = slots_of(spec, db, args.as_args());
-    let &[slot] = &slots[..] else { return None };
+    // The keys are in several slots only by patterns that this node does not know, and then admission refuses the request.
+    let &slot =
+        slots.first().filter(|_| slots.len() == 1 || db.is_identical(db.with_unknown_group()))?;
     let node = Arc::clone(node);
     let budget_ms = budget_ms.min(LONG_POLL_MS_MAX);
     let origin = deferred.caller().filter(|caller| node.topology.view().knows(caller)).cloned();

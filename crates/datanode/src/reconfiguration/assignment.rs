@@ -4,10 +4,11 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use annulet_cluster::key_groups::KeyGroups;
 use annulet_cluster::message::{AttemptId, ClusterId, CopyVersion};
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
-use annulet_cluster::settings::{ACL_RECOVERED, READ_LEASES, SHARDING};
+use annulet_cluster::settings::{ACL_RECOVERED, KEY_GROUPS, READ_LEASES, SHARDING};
 use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
@@ -276,7 +277,10 @@ pub(crate) fn configure(
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
     let sharding = Sharding::of(view.settings());
-    node.memory.set_modes(sharding);
+    let groups = KeyGroups::of(view.settings());
+    node.migration.mode_switch.sweeps.follow(&groups, view.settings().version_of(KEY_GROUPS));
+
+    node.memory.set_placement(sharding, &groups);
     // Only keys that were loaded from the disk can be hidden at the start.
     if node.settings.start_version.get().is_none() && node.slots.keyspace().used_bytes() > 0 {
         node.memory.allow_for_hidden_keys(node.memory.hidden_bytes(sharding));
@@ -301,6 +305,8 @@ pub(crate) fn configure(
     let mut invalidates_caches =
         has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
     invalidates_caches |= sharding.sharded != before.settings().sharded_databases();
+    // `annulet export` begins again at this invalidation, because its scan may have missed keys that have moved.
+    invalidates_caches |= groups.changes() != KeyGroups::of(before.settings()).changes();
     let has_read_leases = view.settings().has_read_leases();
     // Measured once, and only if a slot lacks a replica.
     let may_keep_stale = LazyCell::new(|| stale_replicas::may_keep(node, &view));

@@ -32,8 +32,8 @@ use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::resolver;
 use crate::tasks::{
-    control, credentials, drain, handover, housekeeping, mode_switch, near_cache, node_lease,
-    reclaimer, replication, watchdog,
+    control, credentials, drain, group_sizes, handover, housekeeping, mode_switch, near_cache,
+    node_lease, reclaimer, replication, watchdog,
 };
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
@@ -179,7 +179,7 @@ impl DataNode {
         tokio::spawn(control::run(Arc::clone(&node), queue, slot_work));
         let keeper = Arc::clone(&node);
         task::thread("annulet-keeper", async move || {
-            tokio::join!(biased; housekeeping::run(Arc::clone(&keeper)), mode_switch::run(keeper));
+            tokio::join!(biased; housekeeping::run(Arc::clone(&keeper)), mode_switch::run(Arc::clone(&keeper)), group_sizes::run(&keeper));
         })?;
         let reclaiming = Arc::clone(&node);
         task::thread("annulet-reclaim", async move || reclaimer::run(reclaiming).await)?;

@@ -116,10 +116,10 @@ impl ConnectionLoop {
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
         // The pause is read before the mode, because the commit of a switch changes both at once.
-        let is_paused = node.memory.commands.databases.paused().is_some();
-        // The connection keeps its database number when the mode is switched. A new connection learns the mode in the same way.
+        let is_paused = node.memory.commands.databases.is_paused();
+        // The connection keeps its database number in a switch. A new connection learns the mode and the group in the same way.
         let db = node.memory.commands.databases.current(self.connection.session.db);
-        if db != self.connection.session.db {
+        if !db.is_identical(self.connection.session.db) {
             self.connection.session.db = db;
             self.dispatcher.transaction.note_mode_switch();
         }

@@ -53,7 +53,7 @@ impl RequestDispatcher {
     }
 
     /// Runs the steps that most requests do not need, and then dispatches the request. The steps are the permission check,
-    /// the node's lease, the pause for a switch of a database's mode, CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
+    /// the node's lease, the pause for a switch of a database, CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
     #[inline(never)]
     pub(super) fn dispatch_slow_path(
         &mut self,
@@ -76,7 +76,7 @@ impl RequestDispatcher {
             return BatchFlow::Hold;
         }
         let is_shown_later = self.transaction.includes(spec);
-        if mode_switch::holds(connection, node, request)
+        if mode_switch::holds(connection, queue, node, request)
             || client_pause::holds(connection, queue, node, request)
             || self.monitor_feed.show(connection, node, request, is_shown_later) == BatchFlow::Hold
         {

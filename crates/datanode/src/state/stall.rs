@@ -29,7 +29,7 @@ pub(crate) enum Stall {
     Subscribers = 10,
     /// The near caches of other nodes have a key that the command may change, and their leases are being recalled.
     LeaseRecall = 11,
-    /// The command's database is closed while its mode is switched, which ends with a decision of the NameNode.
+    /// The command's keys are closed while the mode or the key group of their database is switched, which ends with a decision of the NameNode.
     ModeSwitch = 12,
     /// This node's lease has ended, because it reaches neither the NameNode nor a majority of the members.
     NoLease = 13,
@@ -135,7 +135,7 @@ impl Stall {
             Self::Backup => "waits for a backup to catch up",
             Self::KeyLock => "has a key that a transaction has locked; see \"annulet status\"",
             Self::ModeSwitch => {
-                "waits for the NameNode to finish switching the mode of this database"
+                "waits for the NameNode to finish switching the mode or the key group of this database"
             }
             Self::NoLease => {
                 "is on a node that reaches neither the NameNode nor a majority of the nodes"

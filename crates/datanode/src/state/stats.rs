@@ -5,6 +5,7 @@
 mod calls;
 mod delays;
 mod errors;
+mod group_samples;
 mod hot_keys;
 mod hot_slots;
 mod latency_spikes;
@@ -20,6 +21,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::activity::LargestKeys;
+use annulet_cluster::key_groups::GroupLoad;
 use annulet_cluster::message::{DatabaseLoad, Traffic, Workload};
 use annulet_ring::Slot;
 use annulet_store::Db;
@@ -28,6 +30,8 @@ use parking_lot::{Mutex, MutexGuard};
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::delays::{Cause, CauseKind, Delays, EXPLAINED_MS_MIN};
 pub(crate) use self::errors::ErrorCounts;
+use self::group_samples::GroupSampler;
+pub(crate) use self::group_samples::STEP_KEYS_MAX;
 use self::hot_keys::HotKeys;
 pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
@@ -59,6 +63,11 @@ pub(crate) struct Stats {
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
     pub(crate) hot_keys: HotKeys,
+    pub(crate) group_samples: GroupSampler,
+    /// The sizes of the key groups whose slots this node has, for heartbeats.
+    pub(crate) group_loads: Mutex<Vec<GroupLoad>>,
+    /// The boot time in milliseconds until which a cluster client may be going from node to node with SCAN.
+    pub(crate) scanned_until_ms: AtomicU64,
     /// The boot time in milliseconds until which the node scans for its largest keys.
     pub(crate) largest_keys_wanted_until_ms: AtomicU64,
     pub(crate) largest_keys: Mutex<LargestKeys>,

@@ -1,16 +1,18 @@
-//! Follows the [switches](annulet_cluster::sharding) of the databases' modes.
+//! Follows the [switches](annulet_cluster::sharding) of the databases' modes and key groups.
 //!
 //! One task runs the switches and deletes hidden keys. It does one thing at a time, so it never deletes the copy of a running switch.
 
 mod copy;
+mod sweep;
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use annulet_cluster::key_groups::KeyGroups;
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::sharding::{
     Measurement, Sharding, SwitchPhase, SwitchReport, SwitchState, SwitchStep,
@@ -18,12 +20,13 @@ use annulet_cluster::sharding::{
 use annulet_cluster::view::View;
 use annulet_net::clock;
 use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot, SlotSet};
-use annulet_store::Db;
+use annulet_store::{Db, Relocation};
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
 use crate::exec::mode_switch::{
     COPY_TOO_LARGE, discard_hidden_keys, pace_deletions, prepare_switch,
 };
+use crate::memory::mode_switch::placement;
 use crate::node::Node;
 use crate::peer::requests::Peers;
 use crate::state::workers::Worker;
@@ -80,7 +83,7 @@ async fn take_part(node: &Arc<Node>, peers: Peers<'_>, switch: SwitchState) {
         () = until(node, |now| has_ended(now).then_some(())) => {}
         () = work => {}
     }
-    local.accepted_attempt.store(0, Relaxed);
+    local.accepted_attempt.store(0, SeqCst);
     *local.report.lock() = None;
     node.slots.keyspace().count_copy_into(None);
     exports.stop(node).await;
@@ -95,7 +98,13 @@ async fn run_phases(
 ) -> Result<SwitchStep, SwitchStep> {
     // The NameNode aborts the switch if an owner or a replica changes, so this view holds for all phases.
     let view = node.topology.view();
-    let old = Db::select(switch.db, view.settings().sharded_databases()).expect("a database");
+    let sharding = Sharding::of(view.settings());
+    let placed = placement(sharding, &KeyGroups::of(view.settings())).switch;
+    let Some((relocation, _)) =
+        placed.filter(|_| sharding.switch.is_some_and(|it| it.attempt == switch.attempt))
+    else {
+        return Err(failure("the switch has ended"));
+    };
     let accepted = &node.migration.mode_switch.accepted_attempt;
     let until_phase = |phase| until(node, move |now| now.filter(|it| it.phase >= phase));
 
@@ -111,15 +120,16 @@ async fn run_phases(
     let kept_bytes = node.slots.keyspace().copy_bytes();
     let mut measured = Measurement::default();
     if switch.copies {
-        measured = measure(node, &view, old).await?;
-        accepted.store(switch.attempt, Relaxed);
+        measured = measure(node, &view, relocation).await?;
+        node.migration.mode_switch.target.store(relocation.to);
+        accepted.store(switch.attempt, SeqCst);
     }
     report(node, switch, SwitchStep::Measured(Box::new(measured.clone())));
     let copies = until_phase(SwitchPhase::Copying).await.copies;
     let check_copy = || {
         let copy_bytes = node.slots.keyspace().copy_bytes().saturating_sub(kept_bytes);
         match copies {
-            true if accepted.load(Relaxed) != switch.attempt => Err(SwitchStep::Flushed),
+            true if accepted.load(SeqCst) != switch.attempt => Err(SwitchStep::Flushed),
             true if copy_bytes > measured.capacity.room_bytes()
                 || node.memory.has_copy_exhausted_system() =>
             {
@@ -129,7 +139,8 @@ async fn run_phases(
         }
     };
 
-    let mut copy = DatabaseCopy::new(node, peers, &view, switch, &measured, exports);
+    let mut copy =
+        DatabaseCopy::new(node, peers, &view, (switch.attempt, relocation), &measured, exports);
     let copying = async {
         if copies {
             copy.catch_up().await?;
@@ -140,19 +151,22 @@ async fn run_phases(
             }
         }
         until_phase(SwitchPhase::Closed).await;
-        // A node applies the modes of a configuration before it publishes the view, so no command on the database begins any more.
-        let counted = prepare_switch(node, old, owned_slots(node, &view)).await;
+        // A node applies the placement of a configuration before it publishes the view, so no command on a moving key begins any more.
+        let counted = prepare_switch(node, relocation, owned_slots(node, &view)).await;
         let [old_keys, new_keys] =
             counted.map_err(|_| failure("a replica or the disk has failed; try again"))?;
         if copies {
             // The keys cannot change any more, so one complete round sends the rest.
             while !mutant::is(Mutant::M41) && !copy.send_round().await? {}
+            if !relocation.changes_mode() {
+                copy.send_watchers().await?;
+            }
             copy.make_durable().await?;
         }
-        // `prepare_switch` has locked each slot since the close, so this check sees every FLUSHALL that has not waited.
+        // `prepare_switch` has locked each slot since the close, so this check sees every flush that has not waited.
         check_copy()?;
         // The commit hides the old keys. A node that has held them all must not stay full until they are deleted.
-        let old_bytes = old.slot().map_or(0, |slot| node.slots.stats(slot).bytes);
+        let old_bytes = relocation.source_slot().map_or(0, |slot| node.slots.stats(slot).bytes);
         node.memory.allow_at_least(if copies { kept_bytes + old_bytes } else { 0 });
         Ok(SwitchStep::Closed { old_keys, new_keys })
     };
@@ -184,9 +198,14 @@ fn report(node: &Node, switch: SwitchState, step: SwitchStep) {
     node.network.heartbeat_requested.notify_one();
 }
 
-/// Measures this node's keys of the database `old`, and its memory. From now on, a copy of that database may exceed `maxmemory`.
-async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, SwitchStep> {
-    let new = old.in_other_mode();
+/// Measures this node's moving keys, and its memory. From now on, their copy may exceed `maxmemory`.
+async fn measure(
+    node: &Node,
+    view: &View,
+    relocation @ Relocation { from: old, to: new }: Relocation,
+) -> Result<Measurement, SwitchStep> {
+    let changes_mode = relocation.changes_mode();
+    let source = relocation.source_slot();
     let mut measured = Measurement::default();
     let mut old_bytes = vec![0; SLOT_COUNT];
     let mut new_bytes = vec![0; SLOT_COUNT];
@@ -196,13 +215,21 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
     let mut time_slice = TimeSlice::new();
     for slot in owned_slots(node, view) {
         let stats = node.slots.stats(slot);
-        measured.has_hidden_keys |= stats.database(new).keys > 0;
-        measured.keys += stats.database(old).keys;
+        measured.has_hidden_keys |= changes_mode && stats.database(new).keys > 0;
         has_volatile_keys |= stats.database(old).expires > 0;
-        let mut next = (stats.database(old).keys > 0).then_some(0);
+        let mut next =
+            (stats.database(old).keys > 0 && source.is_none_or(|it| it == slot)).then_some(0);
         while let Some(position) = next {
             let mut guard = copy::lock(node, slot).await?;
-            next = guard.entries().measure(old, position, |key, size| {
+            let is_moving = |key: &[u8]| relocation.takes(old, key, slot);
+            next = guard.entries().measure(relocation, position, is_moving, |key, size| {
+                measured.keys += 1;
+                if let Some(group) = new.group()
+                    && let Some(index) = group.position(key)
+                {
+                    *measured.pattern_bytes.entry(group.patterns()[index].clone()).or_default() +=
+                        size.bytes;
+                }
                 let new_slot = new.slot_of(key).index();
                 old_bytes[slot.index()] += size.bytes;
                 spillable_bytes[slot.index()] += size.spillable_bytes;
@@ -215,7 +242,7 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         }
         time_slice.step().await;
     }
-    if old.is_unsharded() {
+    if source.is_some() {
         let sizes = new_bytes.iter_mut().chain(&mut unspillable_bytes);
         sizes.filter(|it| **it > 0).for_each(|it| *it += SLOT_TABLE_BYTES);
     }
@@ -234,9 +261,17 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         spillable_bytes: by_node(&spillable_bytes),
         new_bytes: by_node(&new_bytes),
         unspillable_bytes: by_node(&unspillable_bytes),
-        evicting_policy: node.memory.more_evicting_policy(old).map(str::to_owned),
-        keeping_policy: node.memory.less_evicting_policy(old, has_volatile_keys).map(str::to_owned),
-        capacity: node.memory.begin_copy(old),
+        evicting_policy: node
+            .memory
+            .more_evicting_policy(old)
+            .filter(|_| changes_mode)
+            .map(str::to_owned),
+        keeping_policy: node
+            .memory
+            .less_evicting_policy(old, has_volatile_keys)
+            .filter(|_| changes_mode)
+            .map(str::to_owned),
+        capacity: node.memory.begin_copy(relocation),
         ..measured
     })
 }
@@ -293,7 +328,7 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     let me = node.topology.me();
     // The limit stays raised until the owners of this node's replicas have deleted their hidden keys too.
     let is_limit_raised = node.slots.keyspace().copy_bytes() > 0;
-    let mut is_complete = true;
+    let mut is_complete = sweep::sweep_slots(node, view, is_limit_raised).await;
     let mut unconfirmed_slots = SlotSet::new();
     let mut unconfirmed_keys = 0;
     let mut time_slice = TimeSlice::new();

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use annulet_resp::OwnedArgs;
 use annulet_ring::{ShardedDatabases, SlotSet};
 use annulet_store::value::{Hash, HashEdit};
-use annulet_store::{Db, DbKind, UnixMillis};
+use annulet_store::{Db, DbKind, Placement, UnixMillis};
 
 use super::member::until;
 use super::*;
@@ -145,7 +145,7 @@ async fn reads_that_have_waited_for_a_slot_run_as_fast_as_the_client_takes_their
 async fn nothing_changes_for_a_reply_that_is_refused() {
     let member = Member::new();
     let db = Db::unsharded(0).expect("a database");
-    member.node.memory.commands.databases.set(ShardedDatabases::NONE, None, Db::is_unsharded);
+    member.node.memory.commands.databases.set(Placement::new(ShardedDatabases::NONE));
     let slot = db.slot_of(b"");
     let value = "v".repeat(2000);
     // Returns the reply, and whether anything has changed.
@@ -274,7 +274,7 @@ async fn keys_is_refused_if_its_names_exceed_the_room_of_this_node_or_of_the_ask
 #[tokio::test]
 async fn keys_in_an_unsharded_database_is_refused_early_and_rolls_back_its_transaction() {
     let member = member_in_a_small_container();
-    member.node.memory.commands.databases.set(ShardedDatabases::NONE, None, Db::is_unsharded);
+    member.node.memory.commands.databases.set(Placement::new(ShardedDatabases::NONE));
     let mut client = Wire::to(&member.client).await;
     for number in 0..100 {
         client.send(&request(&["SET", &format!("{number}{}", "x".repeat(100_000)), "v"])).await;

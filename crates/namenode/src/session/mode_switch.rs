@@ -1,7 +1,7 @@
-//! The commands that begin and cancel the switch of a database's mode.
+//! The commands that begin and cancel the switch of a database's mode or key group.
 
-use annulet_cluster::coordinator::{AdminReply, Event};
-use annulet_cluster::sharding::{ModeSwitch, SwitchKind};
+use annulet_cluster::coordinator::{AdminReply, Event, RequestId};
+use annulet_cluster::sharding::SwitchKind;
 use annulet_resp::Error;
 use tokio::sync::oneshot;
 
@@ -10,12 +10,18 @@ use crate::event_loop::LoopInput;
 use crate::publisher::json;
 
 impl Session {
-    /// Runs SHARD or UNSHARD, and sends the reply when the switch has ended. There is no time limit, because the copy of a large database
+    /// Runs SHARD, UNSHARD or GROUP, and sends the reply when the switch has ended. There is no time limit, because the copy of a large database
     /// takes long. The switch is cancelled if `input` ends first, as it does when the client is killed. Returns whether the session goes on.
-    pub(super) async fn switch_mode(&mut self, switch: ModeSwitch, input: impl Future) -> bool {
+    pub(super) async fn switch(
+        &mut self,
+        db: u8,
+        request: RequestId,
+        event: Event,
+        input: impl Future,
+    ) -> bool {
         let (answer, decided) = oneshot::channel();
-        let request = self.shared.next_request();
-        let event = Event::SwitchMode { request, switch };
+        let is_dry_run =
+            matches!(event, Event::SwitchMode { switch, .. } if switch.kind == SwitchKind::DryRun);
         // If the input is not delivered, `decided` fails too.
         self.send(LoopInput::Request { request, event, answer }).await;
         let decided = tokio::select! {
@@ -24,7 +30,7 @@ impl Session {
             _ = input => None,
         };
         match decided {
-            Some(Ok(AdminReply::SwitchMode(Ok(summary)))) if switch.kind == SwitchKind::DryRun => {
+            Some(Ok(AdminReply::SwitchMode(Ok(summary)))) if is_dry_run => {
                 self.reply().bulk(&json(&summary))
             }
             Some(Ok(answer)) => self.write_admin_reply(answer),
@@ -32,14 +38,14 @@ impl Session {
                 self.reply().error(&Error::Other("ERR the NameNode is shutting down".into()))
             }
             None => {
-                self.send(LoopInput::Event(Event::CancelSwitch { db: switch.db })).await;
+                self.send(LoopInput::Event(Event::CancelSwitch { db })).await;
                 return false;
             }
         }
         matches!(tokio::time::timeout(READING_TIMEOUT, self.flush()).await, Ok(Ok(())))
     }
 
-    /// Answers CANCELSWITCH. The reply to SHARD or UNSHARD tells whether the cancellation has come in time.
+    /// Answers CANCELSWITCH. The reply to the command of the switch tells whether the cancellation has come in time.
     pub(super) async fn cancel_switch(&mut self, db: u8) {
         self.send(LoopInput::Event(Event::CancelSwitch { db })).await;
         self.reply().ok();

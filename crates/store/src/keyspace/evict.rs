@@ -250,8 +250,9 @@ impl Evictor {
             let is_closed = |db: Db| {
                 keyspace.shared.is_hidden(db) && keyspace.shared.is_hidden(db.in_other_mode())
             };
-            round.evicted.has_skipped |=
-                round.evicted.are_all_pinned || self.kind.databases().any(is_closed);
+            round.evicted.has_skipped |= round.evicted.are_all_pinned
+                || self.kind.databases().any(is_closed)
+                || keyspace.shared.closed_groups.load(Relaxed) != 0;
         }
         self.heat_tuner.adjust(keyspace.shared.heat(self.kind));
         round.evicted
@@ -329,7 +330,10 @@ impl Evictor {
         let EvictionRound { rule, now, .. } = *round;
         round.entries += 1;
         let is_candidate = match &self.spills {
-            None => entry.db().kind() == self.kind && !slot.shared.is_hidden(entry.db()),
+            None => {
+                entry.db().kind() == self.kind
+                    && !slot.shared.is_frozen(entry.db(), entry.key(), slot.slot)
+            }
             Some(resident) => slot.may_spill(entry) && !resident.contains(entry.db(), entry.key()),
         };
         if !is_candidate {

@@ -103,7 +103,7 @@ impl Entries<'_> {
             return None;
         };
         let saved_bytes = entry.allocated_bytes().saturating_sub(compressed.allocated_bytes());
-        if self.shared.is_copy_target(entry.db()) {
+        if self.shared.is_copy(entry.db(), entry.key(), self.slot) {
             self.shared.copy_bytes.fetch_sub(saved_bytes.cast_signed(), Relaxed);
         }
         replace(self.tables.get_mut(index)?, compressed, self.metadata);

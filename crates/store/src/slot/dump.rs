@@ -55,7 +55,7 @@ const CHANGED_KEY_BYTES: u64 = 64;
 /// Why a dump cannot begin or go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DumpError {
-    /// The dump has to start again: the slot has migrated or was flushed, another dump has begun, the dump was idle for 30 s, or it has
+    /// The dump has to start again: the slot has migrated or was flushed, a group has changed, another dump has begun, the dump was idle for 30 s, or it has
     /// exceeded its memory limit.
     Aborted,
     /// An older backup is being read.
@@ -67,6 +67,8 @@ pub(crate) struct SlotDump {
     kind: DbKind,
     /// The number of its backup.
     backup: u64,
+    /// The changes of groups before it began. After another one, the keys that its reader still needs may be in other slots.
+    group_changes: u64,
     began_at: UnixMillis,
     /// When its last chunk was read. It is 0 before the first.
     continued_at: UnixMillis,
@@ -237,6 +239,7 @@ impl Entries<'_> {
         self.metadata.set_dump(Box::new(SlotDump {
             kind,
             backup,
+            group_changes: self.shared.group_changes.load(Relaxed),
             began_at: now,
             continued_at: UnixMillis(0),
             token,
@@ -267,6 +270,10 @@ impl Entries<'_> {
             return Err(DumpError::Aborted);
         }
         let mut dump = self.metadata.take_dump().ok_or(DumpError::Aborted)?;
+        if kind == DbKind::Sharded && dump.group_changes != self.shared.group_changes.load(Relaxed)
+        {
+            return Err(DumpError::Aborted);
+        }
         if kind == DbKind::Sharded {
             // Each dump holds a reference, and so does the keyspace. The backup is over on this node if the last dump ends here.
             let is_last = Arc::strong_count(&dump.memory.total) == 2;
@@ -348,6 +355,7 @@ impl Entries<'_> {
         dump.cursor = self.block(dump.cursor, |position, _, entry| {
             if entry.db().kind() != dump.kind
                 || entry.is_expired(dump.began_at)
+                || self.is_misplaced(entry.db(), entry.key())
                 || !dump.changed.is_empty()
                     && dump.changed.contains(&(position, entry.db(), entry.key().into()))
             {
@@ -382,6 +390,9 @@ impl Entries<'_> {
     /// Its whole size counts from now on, since a single edit such as LTRIM can leave the clone as the only owner of all pages.
     #[cold]
     pub(super) fn save_for_dump(&mut self, db: Db, key: &[u8], removed: Option<&Entry>) {
+        if self.is_misplaced(db, key) {
+            return;
+        }
         let position = self.position_of(db, key);
         let index = self.find(db, key);
         let current = removed.or_else(|| self.tables.get(index?));

@@ -281,7 +281,7 @@ impl Entries<'_> {
     }
 
     pub(crate) fn locate(&self, db: Db, key: &[u8]) -> KeyLocation {
-        debug_assert_eq!(db.slot_of(key), self.slot, "a key of another slot");
+        debug_assert!(db.may_place(key, self.slot), "a key of another slot");
         let hash = self.hash.of(self.slot, db, key);
         if self.shared.sampler.wants(hash) {
             self.output.has_sampled_key.set(true);

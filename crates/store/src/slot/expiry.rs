@@ -36,7 +36,7 @@ const PROMPT_BUCKETS_MAX: usize = 64;
 const DELAY_PER_BUCKET_MS: u64 = 16;
 /// Longest time that an expired entry waits for a scan.
 const DELAY_MS_MAX: u64 = 60_000;
-/// An expired entry that is locked or in a hidden database stays, and is examined again after this time.
+/// An expired entry that is locked or hidden stays, and is examined again after this time.
 const HIDDEN_DELAY_MS: u64 = 1000;
 
 /// For each slot, a time before which none of its keys or hash fields expires. A removal does not raise it, only the next scan does.
@@ -206,7 +206,8 @@ impl Entries<'_> {
         let fields = entry.next_field_deadline();
         let has_passed = |deadline: Option<UnixMillis>| deadline.is_some_and(|at| at <= now);
         if (has_passed(own) || has_passed(fields))
-            && (self.shared.is_hidden(entry.db()) || self.is_locked(entry.key(), true))
+            && (self.shared.is_frozen(entry.db(), entry.key(), self.slot)
+                || self.is_locked(entry.key(), true))
         {
             return Some((UnixMillis(now.0 + HIDDEN_DELAY_MS), entry.allocated_bytes()));
         }

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::entry::{Entry, Value};
 use crate::log::Effect;
 use crate::log::backlog::{Backlog, LogOverflow, SlotLogBudget};
-use crate::primitives::{Db, UnixMillis};
+use crate::primitives::{Db, Relocation, UnixMillis};
 use crate::slot::metadata::ExportStage;
 use crate::slot::partial_export::{PartialCollection, PartialValue, PartialValues};
 use crate::slot::spill::{SpilledEntries, effect_bytes_of_stub};
@@ -51,8 +51,8 @@ pub enum ExportProgress {
 pub(crate) struct ExportState {
     /// Unique in the keyspace.
     id: u64,
-    /// The one database that is exported, if the export does not cover the whole slot.
-    only: Option<Db>,
+    /// The switch whose moving keys are exported, if the export does not cover the whole slot.
+    only: Option<Relocation>,
     /// Scan position of the next entry to send.
     cursor: u64,
     log: Backlog,
@@ -125,12 +125,12 @@ impl Entries<'_> {
         }
     }
 
-    /// Starts an export of the keys of one database. Its chunks may also have the flushes of other databases.
-    pub fn start_export_of(&mut self, db: Db) {
+    /// Starts an export of the moving keys of a switch. Its chunks may also have the flushes of other databases.
+    pub fn start_export_of(&mut self, switch: Relocation) {
         self.start_export();
         if let Some(mut export) = self.metadata.take_export() {
-            export.only = Some(db);
-            export.cursor = if self.len(db) == 0 { SCAN_POSITIONS } else { 0 };
+            export.only = Some(switch);
+            export.cursor = if self.len(switch.from) == 0 { SCAN_POSITIONS } else { 0 };
             self.metadata.set_export(export);
         }
     }
@@ -297,7 +297,9 @@ impl Entries<'_> {
     fn write_entries(&self, export: &mut ExportState, chunk: &mut ChunkWriter<'_>) -> bool {
         // Effects are about as long as the allocations of their entries.
         if export.cursor == 0
-            && export.only.is_none_or(|db| self.len(db) == self.total_len())
+            && export
+                .only
+                .is_none_or(|it| it.changes_mode() && self.len(it.from) == self.total_len())
             && self.spilled_bytes() == 0
             && self.plain_bytes() <= chunk.room_bytes() as u64
         {
@@ -317,11 +319,11 @@ impl Entries<'_> {
                 return false;
             }
             let mut block = Vec::new();
-            let end = self.block(export.cursor, |position, index, entry| {
-                if export.only.is_none_or(|db| db == entry.db()) {
-                    block.push((position, index));
-                }
-            });
+            let is_wanted = |entry: &Entry, _| {
+                export.only.is_none_or(|it| it.takes(entry.db(), entry.key(), self.slot))
+            };
+            let end = self
+                .filtered_block(export.cursor, is_wanted, |at, index, _| block.push((at, index)));
             block.sort_unstable();
             let mut last = None;
             let mut effects = Vec::new();
@@ -551,7 +553,9 @@ impl Entries<'_> {
     fn is_sent(&self, export: &ExportState, identity: Option<(Db, &[u8])>) -> bool {
         match (export.cursor, identity) {
             (0, _) => false,
-            (_, Some((db, _))) if export.only.is_some_and(|only| only != db) => false,
+            (_, Some((db, key))) if export.only.is_some_and(|it| !it.takes(db, key, self.slot)) => {
+                false
+            }
             (SCAN_POSITIONS, _) | (_, None) => true,
             (cursor, Some((db, key))) => self.position_of(db, key) < cursor,
         }

@@ -54,7 +54,7 @@ impl Entries<'_> {
         loop {
             let offset = decode.offset();
             let Some(effect) = decode.next().transpose()? else { return Ok(applied) };
-            if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
+            if effect.identity().is_some_and(|(db, key)| !db.may_place(key, self.slot)) {
                 return Err(CorruptEffects { offset });
             }
             self.load_input(effect).map_err(|_| CorruptEffects { offset })?;
@@ -74,7 +74,7 @@ impl Entries<'_> {
         match effect.input() {
             Some((db, key))
                 if (self.spilled_bytes() > 0 || self.shared.compression.values() > 0)
-                    && db.slot_of(key) == self.slot =>
+                    && db.may_place(key, self.slot) =>
             {
                 self.load(db, key)
             }
@@ -205,7 +205,7 @@ impl Entries<'_> {
                 })??;
             }
             Effect::Copy { db, key, source_db, source } => {
-                (source_db.slot_of(source) == self.slot).then_some(())?;
+                source_db.may_place(source, self.slot).then_some(())?;
                 let source = self.tables.get(self.find(source_db, source)?)?;
                 let header = EntryHeader { db, key, ..source.header() };
                 let entry = Entry::with_value_of(header, source);

@@ -59,7 +59,19 @@ impl ScanStep {
 }
 
 impl Entries<'_> {
-    /// Calls `visit` for some entries of `db` that have not expired, starting at `position`: 0 for the first step, then
+    /// Returns a test of whether clients of `db` see an entry, which they do not if it has expired or is hidden by a group.
+    #[inline]
+    fn is_live(&self, now: UnixMillis, db: Db) -> impl Fn(&Entry) -> bool {
+        let db = self.shared.with_group(db);
+        let may_hide = !db.is_unsharded() && (db.group().is_some() || self.slot == db.own_slot());
+        move |entry| {
+            entry.db() == db
+                && !entry.is_expired(now)
+                && !(may_hide && db.is_misplaced(entry.key(), self.slot))
+        }
+    }
+
+    /// Calls `visit` for some entries of `db` that are live, starting at `position`: 0 for the first step, then
     /// the `next` of the previous step, on any node of the cluster. A step usually examines about a dozen entries, and at
     /// most those of one table.
     pub fn scan(
@@ -73,9 +85,10 @@ impl Entries<'_> {
         if self.is_empty() {
             return step;
         }
+        let is_live = self.is_live(now, db);
         let end = self.block(position, |_, _, entry| {
             step.examined += 1;
-            if entry.db() == db && !entry.is_expired(now) {
+            if is_live(entry) {
                 visit(entry.key(), EntryRef::new(entry));
             }
         });
@@ -98,9 +111,10 @@ impl Entries<'_> {
     ) -> ScanRun {
         let (_, table) = self.tables.at(position);
         let mut run = ScanRun { next: None, examined: 0, live: 0 };
+        let is_live = self.is_live(now, db);
         // An accepted key is counted when it is visited. The block of any other key is unknown, so it is counted where it is stored.
         let select = |run: &mut ScanRun, entry: &Entry, is_stored_here: bool| {
-            let is_live = entry.db() == db && !entry.is_expired(now);
+            let is_live = is_live(entry);
             let is_accepted = is_live && filter(entry.key());
             let is_counted = is_stored_here & !is_accepted;
             run.examined += usize::from(is_counted);
@@ -143,7 +157,7 @@ impl Entries<'_> {
 
     /// Visits the entries of a [block](Self::block) that `select` accepts. `select` also gets entries of other blocks. Its second
     /// argument says whether the entry is stored in a home bucket of this block, which is true in exactly one block.
-    fn filtered_block(
+    pub(super) fn filtered_block(
         &self,
         position: u64,
         mut select: impl FnMut(&Entry, bool) -> bool,
@@ -183,9 +197,10 @@ impl Entries<'_> {
     /// Returns a random key of `db` that has not expired, each with equal probability. `draw` returns random numbers.
     pub fn sample(&self, now: UnixMillis, db: Db, mut draw: impl FnMut() -> u64) -> Option<&[u8]> {
         let buckets = self.tables.buckets();
+        let is_live = self.is_live(now, db);
         let live = |index: usize| {
             let entry = self.tables.get(self.tables.nth(index % buckets))?;
-            (entry.db() == db && !entry.is_expired(now)).then(|| entry.key())
+            is_live(entry).then(|| entry.key())
         };
         let drawn = (0..DRAWS_MAX).find_map(|_| live(draw() as usize));
         // Too few live entries to hit at random: scan on from a random bucket.

@@ -5,11 +5,13 @@ use std::sync::atomic::{
 };
 use std::sync::{Arc, Mutex};
 
+use annulet_ring::Slot;
+
 use crate::entry::{CompressionState, Encoder, SpillArea};
 use crate::log::ChangeSink;
 use crate::log::backlog::SlotLogBudget;
 use crate::primitives::eviction_scorer::EvictionScorer;
-use crate::primitives::{Db, DbKind};
+use crate::primitives::{AtomicDb, DATABASES, Db, DbKind};
 use crate::slot::dump::DumpUsage;
 use crate::slot::expiry::EarliestDeadlines;
 use crate::slot::key_counters::KeyCounters;
@@ -55,6 +57,14 @@ pub(crate) struct SharedState {
     pub(crate) draws: AtomicU64,
     /// One bit for the [code](Db::code) of each database that clients cannot use now.
     pub(crate) hidden_databases: AtomicU32,
+    /// The sharded form of each database with its group, or a database without a group.
+    pub(crate) groups: [AtomicDb; DATABASES as usize],
+    /// One bit for each sharded database whose moving keys are closed for a change of its group.
+    pub(crate) closed_groups: AtomicU32,
+    /// The database after that change.
+    pub(crate) next_group: AtomicDb,
+    /// Rises with each change of a group.
+    pub(crate) group_changes: AtomicU64,
     /// One bit for the code of the database that receives a copy, if any.
     pub(crate) copy_target: AtomicU32,
     /// By how many bytes such copies have grown the slots.
@@ -62,15 +72,31 @@ pub(crate) struct SharedState {
 }
 
 impl SharedState {
-    /// Returns whether a database is [hidden](crate::Keyspace::hide_databases).
+    /// Returns whether a database is [hidden](crate::Keyspace::set_placement) as a whole.
     #[inline]
     pub(crate) fn is_hidden(&self, db: Db) -> bool {
         self.hidden_databases.load(Relaxed) >> db.code() & 1 == 1
     }
 
-    /// Returns whether a database receives a [copy](crate::Keyspace::count_copy_into) whose memory is counted.
-    pub(crate) fn is_copy_target(&self, db: Db) -> bool {
+    /// Returns a database with the group that it has now.
+    #[inline]
+    pub(crate) fn with_group(&self, db: Db) -> Db {
+        self.groups.get(db.index()).map(AtomicDb::load).filter(|it| *it == db).unwrap_or(db)
+    }
+
+    /// Returns whether a key that is stored in `slot` must neither expire nor be evicted, because it is hidden or closed.
+    #[inline]
+    pub(crate) fn is_frozen(&self, db: Db, key: &[u8], slot: Slot) -> bool {
+        self.is_hidden(db)
+            || self.closed_groups.load(Relaxed) >> db.code() & 1 == 1
+                && self.next_group.load().is_misplaced(key, slot)
+            || self.with_group(db).is_misplaced(key, slot)
+    }
+
+    /// Returns whether a key that is stored in `slot` is part of a [copy](crate::Keyspace::count_copy_into) whose memory is counted.
+    pub(crate) fn is_copy(&self, db: Db, key: &[u8], slot: Slot) -> bool {
         self.copy_target.load(Relaxed) >> db.code() & 1 == 1
+            && (self.is_hidden(db) || self.with_group(db).is_misplaced(key, slot))
     }
 
     /// Returns the eviction rule of one kind of databases.

@@ -155,7 +155,7 @@ impl Entries<'_> {
         while self.spilled_bytes() > 0 {
             let offset = decoder.offset();
             let Some(Ok(effect)) = decoder.next() else { break };
-            let input = effect.input().filter(|(db, key)| db.slot_of(key) == self.slot);
+            let input = effect.input().filter(|(db, key)| db.may_place(key, self.slot));
             let Some(value) = input.and_then(|(db, key)| self.spilled(db, key)) else { continue };
             if values.last().map(SpilledValue::id) == Some(value.id()) {
                 continue;

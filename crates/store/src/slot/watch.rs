@@ -135,7 +135,7 @@ impl Entries<'_> {
         });
     }
 
-    fn retain_watchers(&mut self, keep: impl Fn(&Self, Db, &[u8], WatchToken) -> bool) {
+    pub(super) fn retain_watchers(&mut self, keep: impl Fn(&Self, Db, &[u8], WatchToken) -> bool) {
         let Some(watched) = self.metadata.watched_mut().map(std::mem::take) else { return };
         self.metadata.set_watched(None);
         for (db, keys) in watched {
@@ -147,7 +147,8 @@ impl Entries<'_> {
         }
     }
 
-    pub(crate) fn add_watchers(&mut self, db: Db, key: &[u8], watchers: Vec<WatchToken>) {
+    /// Registers watchers of a key that is unchanged for them.
+    pub fn add_watchers(&mut self, db: Db, key: &[u8], watchers: Vec<WatchToken>) {
         if watchers.is_empty() {
             return;
         }
@@ -204,6 +205,12 @@ impl Entries<'_> {
                 }
             }
         }
+    }
+
+    /// Returns the watched keys of one database, each with its watchers.
+    pub fn watchers(&mut self, db: Db) -> impl Iterator<Item = (&[u8], &[WatchToken])> {
+        let keys = self.metadata.watched_mut().and_then(|watched| watched.get(&db));
+        keys.into_iter().flatten().map(|(key, watchers)| (&key[..], &watchers[..]))
     }
 
     /// Removes all watchers, so that their transactions fail.

@@ -62,6 +62,9 @@ pub enum AdminError {
     /// A database does not fit into its other mode.
     #[error(transparent)]
     SwitchCapacity(#[from] crate::sharding::CapacityError),
+    /// A key group cannot be changed as requested.
+    #[error(transparent)]
+    Group(#[from] crate::key_groups::GroupError),
     /// This node has given up a switch, for a reason that says what to do.
     #[error("on {0}, {1}")]
     SwitchFailed(NodeId, String),
@@ -88,6 +91,7 @@ impl AdminError {
             | Self::SwitchInterrupted
             | Self::SwitchCancelled
             | Self::SwitchCapacity(_)
+            | Self::Group(_)
             | Self::SwitchFailed(..)
             | Self::SwitchTimeout(_) => "ABORTED",
             _ => "ERR",

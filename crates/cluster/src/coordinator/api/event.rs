@@ -9,6 +9,7 @@ use super::durable_state::Decision;
 use super::fault_tolerance::NameNodeLocation;
 use super::rebalance::RebalancePlan;
 use super::status::Status;
+use crate::key_groups::GroupChange;
 use crate::message::{Config, Registration, ToNameNode, ToNode};
 use crate::sharding::{ModeSwitch, SwitchSummary};
 
@@ -101,6 +102,13 @@ pub enum Event {
         /// The database and its new mode.
         switch: ModeSwitch,
     },
+    /// An administrator asks to add patterns to a key group, or to remove some.
+    ChangeGroup {
+        /// Answered with [`AdminReply::SwitchMode`].
+        request: RequestId,
+        /// The database and the patterns.
+        change: GroupChange,
+    },
     /// An administrator wants to abort the switch of a database's mode. The request for that switch gets the answer.
     CancelSwitch {
         /// The number of the database.
@@ -185,7 +193,7 @@ pub enum AdminReply {
     Forget(Result<usize, AdminError>),
     /// The reason why the users stay, if they do.
     ResetUsers(Result<(), AdminError>),
-    /// What the switch has done, `None` if the database had that mode already, or the reason why nothing has changed.
+    /// What the switch has done, `None` if the database had that mode or those patterns already, or the reason why nothing has changed.
     SwitchMode(Result<Option<SwitchSummary>, AdminError>),
     /// What moves, or would move, or the reason why nothing does.
     Rebalance(Result<RebalancePlan, AdminError>),

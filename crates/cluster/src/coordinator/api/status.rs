@@ -6,6 +6,7 @@ use annulet_ring::{Generation, NodeId, ShardedDatabases, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::fault_tolerance::FaultTolerance;
+use crate::key_groups::{GroupRow, RefusedPattern};
 use crate::message::{
     Addresses, ClusterId, DatabaseLoad, HealthProblem, Load, MemberState, Traffic,
 };
@@ -54,6 +55,12 @@ pub struct Status {
     /// The unsharded databases that have an owner, by number.
     #[serde(default)]
     pub databases: Vec<DatabaseRow>,
+    /// The patterns of the key groups in the sharded databases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupRow>,
+    /// The patterns that the NameNode does not add by itself at present.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_patterns: Vec<RefusedPattern>,
     /// The hot keys of the cluster, and how its reads are served.
     #[serde(default)]
     pub traffic: Box<Traffic>,

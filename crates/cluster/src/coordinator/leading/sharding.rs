@@ -1,13 +1,14 @@
-//! Decides which databases are sharded: when the cluster begins, and in a [switch](crate::sharding) (R30).
+//! Decides which databases are sharded when the cluster begins, and runs the [switches](crate::sharding) of modes and key groups (R30).
 
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeId, SLOT_COUNT, ShardedDatabases};
+use annulet_ring::{KeyPattern, NodeId, SLOT_COUNT, ShardedDatabases};
 
 use crate::coordinator::api::{AdminError, AdminReply, Effect, RequestId};
 use crate::coordinator::state::{BootstrapState, Cluster, Leader};
+use crate::key_groups::{Group, GroupChange, GroupError, KeyGroups, learned_bytes_max, list};
 use crate::mutant::{self, Mutant};
-use crate::settings::{DEFAULT, MODE_SWITCH, SHARDED_DATABASES, SWITCHED_DATABASES};
+use crate::settings::{DEFAULT, KEY_GROUPS, MODE_SWITCH, SHARDED_DATABASES, SWITCHED_DATABASES};
 use crate::sharding::{
     Measurement, ModeSwitch, Sharding, SwitchKind, SwitchPhase, SwitchProgress, SwitchState,
     SwitchStep, SwitchSummary, check_capacity,
@@ -19,8 +20,11 @@ const PAUSE_TIMEOUT_MS: u64 = 2000;
 /// A switch that has not been answered yet. It is not stored, so a NameNode that restarts before the commit aborts it.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct PendingSwitch {
-    request: RequestId,
+    /// `None` if the NameNode has begun the switch by itself.
+    request: Option<RequestId>,
     switch: ModeSwitch,
+    /// The change of a key group, and the group after it. The database then keeps its mode.
+    regroup: Option<(GroupChange, Group)>,
     state: SwitchState,
     /// The topology version of the commit. From then on, the answer only waits for the members to apply the new mode, so that the
     /// administrator's next command finds that mode everywhere.
@@ -65,30 +69,55 @@ pub(crate) fn switch_requested(
     let sharding = Sharding::of(&leader.cluster.settings);
     let is_known = leader.cluster.bootstrap == BootstrapState::Done && sharding.switch.is_none();
     if is_known && sharding.sharded.contains(switch.db) == switch.is_sharded {
-        return answer_switch(leader.cluster, request, Ok(None));
+        return answer_switch(leader.cluster, Some(request), Ok(None));
     }
     if let Some(reason) = unsettled {
-        return answer_switch(leader.cluster, request, Err(AdminError::NotSettled(reason)));
+        return answer_switch(leader.cluster, Some(request), Err(AdminError::NotSettled(reason)));
     }
     // The bootstrap and another switch are among the reasons.
     debug_assert!(is_known && current.is_none());
-    let state = SwitchState {
-        db: switch.db,
-        attempt: leader.cluster.version + 1,
-        phase: SwitchPhase::Measuring,
-        copies: switch.kind != SwitchKind::Flush,
-    };
-    store_setting(leader.cluster, MODE_SWITCH, state);
-    let (summary, bytes_to_copy) = Default::default();
-    *current = Some(PendingSwitch {
-        request,
-        switch,
-        state,
-        committed: None,
-        since_ms: now_ms,
-        summary,
-        bytes_to_copy,
-    });
+    *current = Some(PendingSwitch::begin(leader.cluster, now_ms, Some(request), switch, None));
+}
+
+/// Begins the switch that changes a key group, while no other switch is under way. Returns `None` if the group would stay as it is.
+pub(crate) fn begin_regroup(
+    cluster: &mut Cluster,
+    now_ms: u64,
+    request: Option<RequestId>,
+    change: GroupChange,
+) -> Result<Option<PendingSwitch>, GroupError> {
+    let db = change.db;
+    if !cluster.settings.sharded_databases().contains(db) {
+        return Err(GroupError::Unsharded(db));
+    }
+    let mut groups = KeyGroups::of(&cluster.settings);
+    let group = groups.0.entry(db).or_default();
+    let next = group.after(&change, request.is_some(), cluster.unix_seconds(now_ms))?;
+    if next.members == group.members {
+        return Ok(None);
+    }
+    group.next = Some(next.patterns());
+    store_setting(cluster, KEY_GROUPS, groups);
+    let switch = ModeSwitch { db, is_sharded: true, kind: SwitchKind::Copy };
+    Ok(Some(PendingSwitch::begin(cluster, now_ms, request, switch, Some((change, next)))))
+}
+
+/// Ends a switch that the NameNode has begun by itself, so that an administrator need not wait for it.
+pub(crate) fn yield_to_administrator(cluster: &mut Cluster, current: &mut Option<PendingSwitch>) {
+    if current.take_if(|it| it.request.is_none()).is_some() {
+        end_switch(cluster);
+    }
+}
+
+/// Lets the members know that no switch is under way.
+fn end_switch(cluster: &mut Cluster) {
+    let Some(switch) = Sharding::of(&cluster.settings).switch else { return };
+    store_setting(cluster, MODE_SWITCH, DEFAULT);
+    if switch.regroups {
+        let mut groups = KeyGroups::of(&cluster.settings);
+        groups.0.values_mut().for_each(|it| it.next = None);
+        store_setting(cluster, KEY_GROUPS, groups);
+    }
 }
 
 /// Aborts the switch of database `db` at the administrator's request, unless that switch is committed.
@@ -98,12 +127,14 @@ pub(crate) fn cancel_switch(cluster: &mut Cluster, current: &mut Option<PendingS
     }
 }
 
-/// Takes the switch that is under way to its next phase, or ends it. Lets the members know if no switch is under way any more.
+/// Takes the switch that is under way to its next phase, or ends it. If a change of a group that the NameNode has begun by itself
+/// has ended, returns it with its error.
 pub(crate) fn advance_switch(
     leader: &mut Leader<'_>,
     current: &mut Option<PendingSwitch>,
     now_ms: u64,
-) {
+) -> Option<(GroupChange, Option<AdminError>)> {
+    let mut automatic = None;
     if let Some(pending) = current
         && let Some(outcome) = pending.advance(leader, now_ms).transpose()
     {
@@ -111,14 +142,24 @@ pub(crate) fn advance_switch(
             && pending.switch.kind != SwitchKind::DryRun
         {
             let db = pending.switch.db;
-            leader.cluster.log_warning(format!("database {db} keeps its mode: {error}"));
+            match pending.regroup {
+                None => {
+                    leader.cluster.log_warning(format!("database {db} keeps its mode: {error}"))
+                }
+                Some(_) => {
+                    leader.cluster.log_info(format!("database {db} keeps its key group: {error}"))
+                }
+            }
         }
+        let change = pending.regroup.take().filter(|_| pending.request.is_none());
+        automatic = change.map(|(change, _)| (change, outcome.clone().err()));
         answer_switch(leader.cluster, pending.request, outcome.map(Some));
         *current = None;
     }
-    if current.is_none() && Sharding::of(&leader.cluster.settings).switch.is_some() {
-        store_setting(leader.cluster, MODE_SWITCH, DEFAULT);
+    if current.is_none() {
+        end_switch(leader.cluster);
     }
+    automatic
 }
 
 /// Answers the switch of a NameNode that has stopped leading.
@@ -131,6 +172,35 @@ pub(crate) fn abandon_switch(cluster: &mut Cluster, pending: PendingSwitch) {
 }
 
 impl PendingSwitch {
+    /// Publishes the first phase of a switch.
+    fn begin(
+        cluster: &mut Cluster,
+        now_ms: u64,
+        request: Option<RequestId>,
+        switch: ModeSwitch,
+        regroup: Option<(GroupChange, Group)>,
+    ) -> Self {
+        let state = SwitchState {
+            db: switch.db,
+            attempt: cluster.version + 1,
+            phase: SwitchPhase::Measuring,
+            copies: switch.kind != SwitchKind::Flush,
+            regroups: regroup.is_some(),
+        };
+        store_setting(cluster, MODE_SWITCH, state);
+        let (summary, bytes_to_copy) = Default::default();
+        Self {
+            request,
+            switch,
+            regroup,
+            state,
+            committed: None,
+            since_ms: now_ms,
+            summary,
+            bytes_to_copy,
+        }
+    }
+
     /// Acts on the members' reports. Returns the answer to the administrator if the switch has ended.
     fn advance(
         &mut self,
@@ -178,18 +248,30 @@ impl PendingSwitch {
             }
             (_, Some(_)) => return Ok(None),
             (SwitchPhase::Measuring, None) => {
+                self.check_learned_size(cluster, &measurements)?;
                 self.plan(&measurements)?;
                 if self.switch.kind == SwitchKind::DryRun {
                     return Ok(Some(self.summary.clone()));
                 }
-                if self.state.copies {
+                if self.state.copies && !self.state.regroups {
                     self.allow_discards(cluster);
                 }
                 if self.state.copies { SwitchPhase::Copying } else { SwitchPhase::Pausing }
             }
             (SwitchPhase::Copying, None) => SwitchPhase::Pausing,
             (SwitchPhase::Pausing, None) => SwitchPhase::Closed,
-            (SwitchPhase::Closed, None) => return self.commit(cluster, now_ms, counts),
+            (SwitchPhase::Closed, None) => {
+                // The durable write of this step is the commit point.
+                match &self.regroup {
+                    None => self.commit_mode(cluster, counts)?,
+                    Some((change, group)) => {
+                        commit_group(cluster, change, group, self.summary.keys)
+                    }
+                }
+                store_setting(cluster, MODE_SWITCH, DEFAULT);
+                (self.committed, self.since_ms) = (Some(cluster.version + 1), now_ms);
+                return Ok(None);
+            }
         };
         self.since_ms = now_ms;
         store_setting(cluster, MODE_SWITCH, self.state);
@@ -200,6 +282,34 @@ impl PendingSwitch {
     fn step_of<'c>(&self, cluster: &'c Cluster, id: &NodeId) -> Option<&'c SwitchStep> {
         let report = cluster.members.get(id)?.load.mode_switch.as_ref()?;
         (report.attempt == self.state.attempt).then_some(&report.step)
+    }
+
+    /// Fails if learned patterns would leave their group too little room to grow, and names the largest one.
+    fn check_learned_size(
+        &self,
+        cluster: &Cluster,
+        members: &BTreeMap<&NodeId, &Measurement>,
+    ) -> Result<(), GroupError> {
+        let mut sizes = BTreeMap::<&KeyPattern, u64>::new();
+        for (pattern, bytes) in
+            members.values().flat_map(|it| &it.pattern_bytes).filter(|_| self.request.is_none())
+        {
+            let sum = sizes.entry(pattern).or_default();
+            *sum = sum.saturating_add(*bytes);
+        }
+        let Some((&largest, _)) = sizes.iter().max_by_key(|(_, bytes)| **bytes) else {
+            return Ok(());
+        };
+        let present =
+            cluster.group_loads(self.switch.db).map(|(_, it)| it.bytes()).max().unwrap_or(0);
+        let bytes = sizes.values().copied().fold(present, u64::saturating_add);
+        let mut holders = cluster.group_holders(self.switch.db).filter_map(|id| members.get(id));
+        match holders.all(|it| {
+            bytes <= learned_bytes_max(it.capacity.limit_bytes, it.capacity.unevictable_bytes)
+        }) {
+            true => Ok(()),
+            false => Err(GroupError::TooLarge(largest.clone())),
+        }
     }
 
     /// Decides from the measurements whether the keys can be copied.
@@ -235,13 +345,12 @@ impl PendingSwitch {
         store_setting(cluster, SWITCHED_DATABASES, switched);
     }
 
-    /// Opens the database in its new mode. The durable write of this step is the commit point.
-    fn commit(
+    /// Opens the database in its new mode.
+    fn commit_mode(
         &mut self,
         cluster: &mut Cluster,
-        now_ms: u64,
         [old_keys, new_keys]: [u64; 2],
-    ) -> Result<Option<SwitchSummary>, AdminError> {
+    ) -> Result<(), AdminError> {
         let ModeSwitch { db, is_sharded, kind } = self.switch;
         let sharding = Sharding::of(&cluster.settings);
         self.check_kept(old_keys)?;
@@ -255,13 +364,11 @@ impl PendingSwitch {
         }
         self.allow_discards(cluster);
         store_setting(cluster, SHARDED_DATABASES, sharding.sharded.with(db, is_sharded));
-        store_setting(cluster, MODE_SWITCH, DEFAULT);
         let mode = if is_sharded { "sharded" } else { "unsharded" };
         let fate = if kind == SwitchKind::Flush { "deleted" } else { "kept" };
         cluster.log_info(format!("database {db} is now {mode}; {fate} keys: {old_keys}"));
         self.summary.keys = old_keys;
-        (self.committed, self.since_ms) = (Some(cluster.version + 1), now_ms);
-        Ok(None)
+        Ok(())
     }
 
     /// Returns how many thousandths of the database have been copied.
@@ -277,6 +384,21 @@ impl PendingSwitch {
         let total: u128 = self.bytes_to_copy.values().copied().map(u128::from).sum();
         (self.bytes_to_copy.iter().map(copied).sum::<u128>() / total.max(1)) as u16
     }
+}
+
+/// Gives a database its new group.
+fn commit_group(cluster: &mut Cluster, change: &GroupChange, group: &Group, keys: u64) {
+    let mut groups = KeyGroups::of(&cluster.settings);
+    groups.0.insert(change.db, group.clone());
+    store_setting(cluster, KEY_GROUPS, groups);
+    let parts = [("gained", list(change.added.keys())), ("lost", list(&change.removed))];
+    let parts =
+        parts.iter().filter(|(_, it)| !it.is_empty()).map(|(verb, it)| format!("{verb} {it}"));
+    let what = Vec::from_iter(parts).join(" and ");
+    cluster.log_info(format!(
+        "the key group of database {} has {what}; moved keys: {keys}",
+        change.db
+    ));
 }
 
 /// Returns how far a switch has come.
@@ -308,10 +430,12 @@ fn store_setting(cluster: &mut Cluster, name: &str, value: impl std::fmt::Displa
 
 fn answer_switch(
     cluster: &mut Cluster,
-    request: RequestId,
+    request: Option<RequestId>,
     result: Result<Option<SwitchSummary>, AdminError>,
 ) {
-    cluster.then(Effect::AdminReply { request, answer: AdminReply::SwitchMode(result) });
+    if let Some(request) = request {
+        cluster.then(Effect::AdminReply { request, answer: AdminReply::SwitchMode(result) });
+    }
 }
 
 /// Returns that a database is being switched, as a reason why the cluster is not settled.
@@ -320,7 +444,14 @@ pub(crate) fn switch_unsettled_reason(
     current: &Option<PendingSwitch>,
 ) -> Option<String> {
     let SwitchProgress { switch, copied_permille } = switch_progress(cluster, current);
-    let db = switch.map(|it| it.db).or(current.as_ref().map(|it| it.switch.db))?;
+    let SwitchState { db, regroups, .. } = switch.or(current.as_ref().map(|it| it.state))?;
     let percent = copied_permille / 10;
-    Some(format!("the mode of database {db} is being switched, and {percent} % of it is copied"))
+    Some(match regroups {
+        true => format!(
+            "the key group of database {db} is being changed, and {percent} % of its keys are copied"
+        ),
+        false => {
+            format!("the mode of database {db} is being switched, and {percent} % of it is copied")
+        }
+    })
 }

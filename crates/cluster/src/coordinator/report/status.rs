@@ -6,6 +6,7 @@ use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::Snapshot;
 use super::fault_tolerance::fault_tolerance;
+use super::groups::describe_groups;
 use super::sharding_advice::sharding_notes;
 use super::unsettled::unsettled_reasons;
 use super::warnings::warnings;
@@ -41,7 +42,7 @@ pub(crate) fn status_with(snapshot: &Snapshot<'_>, reasons: Vec<String>) -> Stat
     let databases = databases(snapshot.cluster);
     let mut notes = sharding_notes(snapshot.cluster, &databases);
     notes.extend(backups.and_then(|it| it.note()));
-    Status {
+    let mut status = Status {
         namenodes: match snapshot.namenodes.len() {
             ..=1 => Vec::new(),
             _ => snapshot.namenodes.iter().map(|it| it.address.clone()).collect(),
@@ -65,7 +66,11 @@ pub(crate) fn status_with(snapshot: &Snapshot<'_>, reasons: Vec<String>) -> Stat
         traffic,
         losses: recent_losses(snapshot.cluster),
         settings: snapshot.cluster.settings.overrides(),
-    }
+        groups: Vec::new(),
+        refused_patterns: Vec::new(),
+    };
+    describe_groups(snapshot, &mut status);
+    status
 }
 
 /// Returns the state of the cluster. Unlike a status request, it sends no probes.

@@ -87,6 +87,7 @@ fn config() -> Config {
             node_timeout_ms: 5000,
             rebuild_delay_ms: 60_000,
             load_rebalance_interval_ms: 10_000,
+            automatic_groups: false,
         },
     }
 }

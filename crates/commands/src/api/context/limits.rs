@@ -3,8 +3,6 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_ring::ShardedDatabases;
-
 use crate::api::database::DatabaseModes;
 
 /// One command, script or transaction may load half of `maxmemory` from the spill file, or this many bytes if that is more.
@@ -34,7 +32,7 @@ impl CommandLimits {
         Self {
             maxmemory: AtomicU64::new(maxmemory),
             stream_node_max_entries: AtomicU64::new(100),
-            databases: DatabaseModes::new(ShardedDatabases::DEFAULT),
+            databases: DatabaseModes::new(),
             string_bytes_max: AtomicU64::new(u64::MAX),
             temporary_bytes_max: AtomicU64::new(u64::MAX),
         }

@@ -15,6 +15,8 @@ pub struct SlotContext<'a> {
     /// If this slot was [chosen at random](crate::SlotSelection::Random), the number of keys in all slots that could have been chosen.
     /// Otherwise 0.
     pub represented_keys: u64,
+    /// Whether the slot may store keys of the database that belong into another slot, so that its count is too high.
+    pub may_have_hidden_keys: bool,
     /// The slot, locked by the caller.
     pub entries: Entries<'a>,
 }

@@ -77,14 +77,13 @@ struct CopyOptions {
 
 impl CopyOptions {
     fn parse(cx: &Context<'_>, args: Args<'_>) -> Result<Self, Error> {
-        let sharded = cx.databases().sharded();
         let mut copy = Self { db: None, replace: false };
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"replace") {
                 copy.replace = true;
             } else if option.eq_ignore_ascii_case(b"db") {
-                copy.db = Some(database::parse(options.next().ok_or(Error::Syntax)?, sharded)?);
+                copy.db = Some(database::parse_other(cx, options.next().ok_or(Error::Syntax)?)?);
             } else {
                 return Err(Error::Syntax);
             }

@@ -63,6 +63,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut chunk = Vec::new();
     let mut urgent = Vec::new();
     let next = if cursor == 0 || backup.is_some() {
+        // A switch waits for the transaction that begins all dumps, unless it has closed its keys before. So no commit comes between them.
+        if cx.databases().is_any_closed() {
+            return Err(Error::TryAgain { reason: "A database is being switched".to_owned() });
+        }
         let bytes_max = DUMP_LIMIT_BYTES_MIN
             .max(cx.maxmemory() / MAXMEMORY_SHARE)
             .min(cx.temporary_bytes_max());

@@ -71,6 +71,6 @@ fn plan(cx: &mut Context<'_>, _: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn target(cx: &Context<'_>, args: Args<'_>) -> Result<Db, Error> {
-    let target = database::parse(args.at(2), cx.databases().sharded())?;
+    let target = database::parse_other(cx, args.at(2))?;
     if target == cx.db() { Err(Error::SameObject) } else { Ok(target) }
 }

@@ -1,10 +1,10 @@
 //! SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 //!
 //! Some keys of the selected database, and the cursor for the next call, 0 at the end. A key that exists from the first call to
-//! the last is shown exactly once, whatever else changes or moves meanwhile. Only a switch of the database's mode makes
-//! the scan begin again.
+//! the last is shown exactly once, whatever else changes or moves meanwhile. Only a change of the database's mode or of its
+//! key group makes the scan begin again.
 //!
-//! A scan visits the slots in ascending order. A key never changes its slot, so it stays ahead of the cursor until it is shown,
+//! A scan visits the slots in ascending order. Nothing else changes the slot of a key, so it stays ahead of the cursor until it is shown,
 //! even if the slot moves to another node. The caller locks slots and asks other nodes. A call ends when `COUNT` entries were
 //! looked at, and may end earlier.
 //!

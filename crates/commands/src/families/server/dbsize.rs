@@ -29,6 +29,9 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
+    if cx.may_have_hidden_keys {
+        return cx.walk(|_, _| gather.count += 1);
+    }
     gather.count += cx.entries.len(cx.db) as i64;
     None
 }

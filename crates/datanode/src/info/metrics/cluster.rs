@@ -1,5 +1,6 @@
 //! Rows about the cluster: the node's part in it, slot migrations, and commands that other nodes run.
 
+use annulet_cluster::key_groups::{GroupLoad, KeyGroups};
 use annulet_cluster::message::MemberState;
 use annulet_commands::Mode;
 use annulet_store::DbKind;
@@ -61,7 +62,11 @@ pub(super) const ANNULET: &[MetricRow] = &[
     MetricRow::gauge("annulet_write_loss_version", |it| {
         it.node.durability.replication.loss_version()
     }),
-    MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
+    MetricRow::gauge("annulet_group_bytes", |it| it.node.stats.group_loads.lock().iter().map(GroupLoad::bytes).sum())
+        .exported("annulet_group_bytes", "Memory of the key groups that the node owns or replicates"),
+    MetricRow::gauge("annulet_group_changes", |it| KeyGroups::of(it.node.topology.view().settings()).changes())
+        .exported("annulet_group_changes", "Changes of key groups since the cluster began"),
+MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
     MetricRow::gauge("annulet_unsharded_evicted_keys", |it| evicted_keys(it, DbKind::Unsharded)),
     MetricRow::gauge("annulet_sharded_keys", |it| {
         let sharded = it.node.memory.commands.databases.sharded();

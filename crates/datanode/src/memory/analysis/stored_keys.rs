@@ -91,7 +91,7 @@ pub(super) fn draw(memory: &Memory) -> StoredKeys {
 fn estimated_bytes(samples: &[KeySample]) -> f64 {
     let bytes = |sample: &KeySample| match sample.observation {
         Observation::Stored { bytes, .. } => sample.weight * bytes as f64,
-        Observation::Read { .. } | Observation::Miss(_) => 0.0,
+        Observation::Read { .. } | Observation::Miss(_) | Observation::Command { .. } => 0.0,
     };
     samples.iter().map(bytes).sum()
 }

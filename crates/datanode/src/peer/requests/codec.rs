@@ -18,18 +18,18 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     rest.is_empty().then_some(value)
 }
 
-/// Serializes a database as its code, which is a number from 0 to 31.
+/// Serializes a database as its code and the generation of its group.
 pub(super) mod db {
     use annulet_store::Db;
 
     use super::{Deserialize, Deserializer, Serialize, Serializer, de};
 
     pub(crate) fn serialize<S: Serializer>(db: &Db, to: S) -> Result<S::Ok, S::Error> {
-        db.code().serialize(to)
+        db.to_wire().serialize(to)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Db, D::Error> {
-        Db::of_code(u8::deserialize(from)?).ok_or_else(|| de::Error::custom("no such database"))
+        Db::from_wire(u16::deserialize(from)?).ok_or_else(|| de::Error::custom("no such database"))
     }
 }
 

@@ -3,14 +3,14 @@
 use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage, resolve};
 use annulet_resp::{Error, OwnedArgs, Version};
 use annulet_ring::{Slot, SlotSet};
-use annulet_store::Db;
+use annulet_store::{Db, WatchToken};
 use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::request::PeerRequest;
 use crate::exec::call::{OwnedCall, RequestHead};
 use crate::exec::gather::{PartialGather, gather_local};
-use crate::exec::mode_switch::apply_copy;
+use crate::exec::mode_switch::{apply_copy, copy_watcher};
 use crate::exec::scan::scan_local;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::node::Node;
@@ -63,7 +63,8 @@ impl PeerRequest for Gather {
     ) -> Result<GatherPart, Error> {
         let spec = resolve(self.command.as_args())?;
         let Run::Slots { .. } = spec.run else { return Err(wrong_command()) };
-        let head = RequestHead { spec, db: self.db, version: Version::Resp2 };
+        let db = node.memory.commands.databases.resolve(self.db);
+        let head = RequestHead { spec, db, version: Version::Resp2 };
         let call = OwnedCall { routed_by: self.topology, ..OwnedCall::new(head, self.command) };
         let bytes_max = self.key_list_bytes_max.min(node.memory.budget.key_list_bytes_max(1));
         let progress = |part: PartialGather| send_part(part.into());
@@ -99,7 +100,8 @@ impl PeerRequest for Scan {
         let Run::Scan = spec.run else { return Err(wrong_command()) };
         let scan = ScanArgs::parse(args)?;
         let mut page = ScanPage::at(scan.cursor);
-        let call = RequestHead { spec, db: self.db, version: Version::Resp2 }.call(args);
+        let db = node.memory.commands.databases.resolve(self.db);
+        let call = RequestHead { spec, db, version: Version::Resp2 }.call(args);
         scan_local(node, &call, &scan, self.last, &mut page).await?;
         Ok(page)
     }
@@ -125,17 +127,16 @@ impl PeerRequest for CountDatabases {
     }
 }
 
-/// Gives a node the next part of the copy that a switch of a database's mode makes. The response means that the node and its replicas
-/// have applied that part.
-#[derive(Serialize, Deserialize)]
+/// Gives a node the next part of the copy that a switch makes. The response means that the node and its replicas have applied that part.
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ApplyCopy {
     pub(crate) attempt: u64,
-    /// The database in its new mode.
-    #[serde(with = "codec::db")]
-    pub(crate) db: Db,
+
     /// Encoded effects on keys of the receiving node.
     #[serde(with = "serde_bytes")]
     pub(crate) effects: Vec<u8>,
+    /// Watched keys of the receiving node, each with the two numbers of a [`WatchToken`].
+    pub(crate) watchers: Vec<(Vec<u8>, u64, u64)>,
 }
 
 impl PeerRequest for ApplyCopy {
@@ -144,7 +145,11 @@ impl PeerRequest for ApplyCopy {
     type Response = ();
 
     async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
-        apply_copy(node, self.attempt, self.db, &self.effects).await
+        apply_copy(node, self.attempt, &self.effects).await?;
+        for (key, origin, number) in self.watchers {
+            copy_watcher(node, self.attempt, &key, WatchToken { node: origin, number }).await?;
+        }
+        Ok(())
     }
 }
 

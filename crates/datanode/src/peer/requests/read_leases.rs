@@ -55,7 +55,8 @@ impl PeerRequest for AcquireLeases {
             let args = parse_request(&read.request).filter(|_| is_granting)?;
             let spec = annulet_commands::resolve(args.as_args()).ok()?;
             let version = if read.is_resp3 { Version::Resp3 } else { Version::Resp2 };
-            let call = RequestHead { spec, db: read.db, version }.call(args.as_args());
+            let db = node.memory.commands.databases.resolve(read.db);
+            let call = RequestHead { spec, db, version }.call(args.as_args());
             let call = Call { waits_for_locks: false, ..call };
             read_leases::grant(
                 node,

@@ -23,7 +23,7 @@ use crate::blocked_clients::{ArrivalOrder, BlockedRequest, SHARED_REPLY_BYTES_MI
 use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, WaitOutcome};
-use crate::exec::call::{RequestHead, slots_of};
+use crate::exec::call::{RequestHead, crosses_hash_slots, has_key, slots_of};
 use crate::exec::wait_reason::WaitReason;
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
 use crate::peer::{POP_LEASE_END_MS, PeerResponse, long_poll};
@@ -137,9 +137,9 @@ async fn run(
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
             return Ok(None);
         }
-        // The wait goes on after a switch of the database's mode, unless a lost attempt may have taken an element in the old mode.
+        // The wait goes on after a switch of the database, unless a lost attempt may have taken an element in the old slot.
         let current = shared.node.memory.commands.databases.current(db);
-        if current != db && shared.local_retry(command.reply_index).is_none() {
+        if !current.is_identical(db) && shared.local_retry(command.reply_index).is_none() {
             (db, (slot, is_spread)) = (current, slot_of(shared, command, current)?);
             shared.writes.include_all_slots();
         }
@@ -180,7 +180,7 @@ async fn run(
                 shared.take_in_doubt(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
                 is_timed_out = clock::boot_millis() >= deadline
-                    && may_time_out(shared, db, slot, cancellation).await?;
+                    && may_time_out(shared, command, (db, slot), cancellation).await?;
                 if clock::boot_millis() < now + budget_ms && !cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
                     Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
@@ -240,19 +240,25 @@ fn ends_with_null(
     }
 }
 
-/// Returns whether a command that has found no element until its deadline may end. It may not if `db` has been switched to the other
-/// mode, because an element may have come there in time. During a switch, this function waits for the outcome.
+/// Returns whether a command that has found no element until its deadline may end. It may not if a switch has moved one of its
+/// keys, because an element may have come in time to the new slot. During a switch, this function waits for the outcome.
 async fn may_time_out(
     shared: &ConnectionState,
-    db: Db,
-    slot: Slot,
+    command: &BarrierCommand,
+    (db, slot): (Db, Slot),
     cancellation: &Cancellation,
 ) -> Result<bool, Error> {
     let mut retry = Retry::new(&shared.node);
     // A cancelled command makes no further attempt, because its client may be gone.
     while !cancellation.is_cancelled() {
-        match shared.node.memory.commands.databases.access(db) {
-            // No node opens the new mode before this node has closed the old one (K1). So the new mode has no element.
+        match shared
+            .node
+            .memory
+            .commands
+            .databases
+            .access(db, |test| has_key(command.head.spec, command.args.as_args(), test))
+        {
+            // No node opens the new slot of a key before this node has closed the old one (K1). So the new slot has no element.
             DatabaseAccess::Open => break,
             DatabaseAccess::Switched => return Ok(false),
             DatabaseAccess::Closed => {
@@ -275,10 +281,14 @@ fn slot_of(
         let name = spec.name.to_ascii_uppercase();
         return Err(Error::Other(format!("ERR {name} takes at most {KEYS_MAX} keys")));
     }
-    match slots_of(spec, db, args)[..] {
-        [slot] => Ok((slot, false)),
-        [first, ..] if shared.mode == Mode::Standalone => Ok((first, true)),
-        _ => Err(Error::CrossSlot),
+    let slots = slots_of(spec, db, args);
+    match slots.first() {
+        Some(&first)
+            if shared.mode == Mode::Standalone || !crosses_hash_slots(spec, db, args, &slots) =>
+        {
+            Ok((first, slots.len() > 1))
+        }
+        Some(_) | None => Err(Error::CrossSlot),
     }
 }
 

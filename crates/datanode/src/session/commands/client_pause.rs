@@ -42,7 +42,7 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
     if connection.record.has_confirmed_pause(generation) {
         return true;
     }
-    let delays_switch = shared.node.memory.commands.databases.paused().is_some()
+    let delays_switch = shared.node.memory.commands.databases.is_paused()
         && (shared.has_any_queued() || shared.barrier.uses_keys.get());
     let is_finished = !is_writing(connection) && !delays_switch;
     if is_finished {

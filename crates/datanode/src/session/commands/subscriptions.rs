@@ -346,7 +346,8 @@ pub(crate) fn waits_for_messages(
     Request { spec, args, db, .. }: Request<'_>,
 ) -> bool {
     let is_exec = matches!(spec.run, Run::Transaction(Transaction::Exec));
-    if !is_exec && spec.group != Group::Scripting || connection.shared.redirects(db) {
+    if !is_exec && spec.group != Group::Scripting || connection.shared.redirects(db, db.own_slot())
+    {
         return false;
     }
     let view = connection.shared.node.topology.view();

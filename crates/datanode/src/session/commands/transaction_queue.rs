@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use super::transaction_memory::MemoryCheck;
 use super::transaction_split::SplitCommand;
 use super::watch::WatchRegistration;
-use crate::exec::call::slots_of;
+use crate::exec::call::{crosses_hash_slots, slots_of};
 use crate::node::Node;
 use crate::peer::wire::parse_request;
 use crate::session::connection::request::Request;
@@ -321,14 +321,15 @@ pub(super) fn queued(
         _ => {}
     }
     check_nested_flushall(spec)?;
-    if slots_of(spec, db, args).len() > 1 {
-        // Cluster clients have to send each command to the owner of all its keys.
-        if shared.mode == Mode::Cluster {
-            return Err(Error::CrossSlot);
-        }
-        if let Some(split) = SplitCommand::of(request) {
-            return Ok(QueuedCommand::Split(split));
-        }
+    let slots = slots_of(spec, db, args);
+    // Cluster clients have to send each command to the owner of all its keys.
+    if shared.mode == Mode::Cluster && crosses_hash_slots(spec, db, args, &slots) {
+        return Err(Error::CrossSlot);
+    }
+    if slots.len() > 1
+        && let Some(split) = SplitCommand::of(request)
+    {
+        return Ok(QueuedCommand::Split(split));
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
     Ok(QueuedCommand::Keys { key, request: bytes.to_vec() })

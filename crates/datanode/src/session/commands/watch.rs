@@ -145,7 +145,8 @@ async fn send(
         args.push(key);
         args.push(&watcher.encode());
     }
-    let head = RequestHead { spec, db: first.db, version: Version::Resp2 };
+    let db = shared.node.memory.commands.databases.regrouped(first.db);
+    let head = RequestHead { spec, db, version: Version::Resp2 };
     let split = SplitRequest { head, args: args.as_args() };
     split::run_parts(shared, &split, &RefCell::default(), u64::MAX).await.map(drop)
 }

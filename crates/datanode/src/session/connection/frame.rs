@@ -125,7 +125,7 @@ impl<O> ForwardFrame<O> {
     /// use the same database and RESP version. An empty batch takes a request of any length.
     pub(crate) fn takes(&self, head: RequestHead, length: usize) -> bool {
         !self.sent
-            && self.db == head.db
+            && self.db.is_identical(head.db)
             && self.version == head.version
             && self.commands.len() < FRAME_COMMANDS_MAX
             && (self.commands.is_empty() || self.requests.len() + length <= FRAME_BYTES_MAX)

@@ -182,13 +182,14 @@ impl ConnectionState {
         Peers::new(&self.node, &self.worker)
     }
 
-    /// Returns whether a command for another node gets `-MOVED` instead of being forwarded.
+    /// Returns whether a command for a slot of another node gets `-MOVED` instead of being forwarded.
     ///
-    /// A cluster client chooses the node by the key, so its commands for an unsharded database have to be forwarded. A node without slots
+    /// A cluster client chooses the node by the key, so its commands for an unsharded database or a key group have to be forwarded. A node without slots
     /// redirects them too. That makes the client reload its map of slots, and leave the node before a drain ends.
     #[inline]
-    pub(crate) fn redirects(&self, db: Db) -> bool {
-        self.mode == Mode::Cluster && (!db.is_unsharded() || !self.node.topology.has_slots())
+    pub(crate) fn redirects(&self, db: Db, slot: Slot) -> bool {
+        let is_hash_slot = || !db.is_unsharded() && (db.group().is_none() || slot != db.own_slot());
+        self.mode == Mode::Cluster && (is_hash_slot() || !self.node.topology.has_slots())
     }
 
     /// Records the sequence number of a pub/sub message that the client has published, so that its next command can wait until the

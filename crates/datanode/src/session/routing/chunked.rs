@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::{MergePolicy, Run, load_too_large};
+use annulet_commands::{MergePolicy, Mode, Run, load_too_large};
 use annulet_net::LogRateLimiter;
 use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_ring::Slot;
@@ -208,19 +208,24 @@ pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
 ) -> Result<(), Error> {
-    if !shared.redirects(split.head.db) {
+    if shared.mode != Mode::Cluster {
         return Ok(());
     }
     let mut pause = TimeSlice::new();
-    let slot = split.slot(0);
+    let db = split.head.db;
+    let hash_slot = |key| db.without_group().slot_of(split.key(key));
     let keys = split.keys();
+    let slot = hash_slot(0);
+    let mut redirects = true;
     for first in (0..keys).step_by(KEYS_MAX) {
-        if (first..keys.min(first + KEYS_MAX)).any(|key| split.slot(key) != slot) {
+        let mut chunk = first..keys.min(first + KEYS_MAX);
+        redirects &= chunk.clone().all(|key| shared.redirects(db, split.slot(key)));
+        if chunk.any(|key| hash_slot(key) != slot) {
             return Err(Error::CrossSlot);
         }
         pause.step().await;
     }
-    match forward::address(shared, slot) {
+    match forward::address(shared, split.slot(0)).filter(|_| redirects) {
         // The client routes by the hash slot of the key, also in an unsharded database.
         Some(address) => Err(Error::Moved { slot: Slot::of_key(split.key(0)).get(), address }),
         None => Ok(()),

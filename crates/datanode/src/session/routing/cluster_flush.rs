@@ -37,9 +37,13 @@ pub(super) async fn slots_to_flush(
             && !is_owned(slot)
     };
     let moved: SlotSet = Slot::all().filter(has_left).collect();
-    let sharded = view.settings().sharded_databases();
+
     let is_flushed = |db: &Db| *db == flush.db || flush.spec.flags.contains(Flags::ALL_DATABASES);
-    for db in (0..DATABASES).filter_map(|number| Db::select(number, sharded)).filter(is_flushed) {
+    for db in (0..DATABASES)
+        .filter_map(Db::new)
+        .map(|db| node.memory.commands.databases.current(db))
+        .filter(is_flushed)
+    {
         let slots = moved.iter().filter(|slot| db.slot().is_none_or(|it| it == *slot)).collect();
         if may_have_keys(shared, db, slots).await {
             return Err(Error::Other(format!(

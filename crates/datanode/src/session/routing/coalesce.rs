@@ -75,7 +75,7 @@ impl Candidate {
 struct ReadSequence {
     link: Rc<PeerLink>,
     /// What has to be equal besides the link and the requests: the topology version, the database, and whether the client speaks RESP3.
-    context: (u64, Db, bool),
+    context: (u64, u16, bool),
     /// The range of the requests in [`Coalescer::requests`]. Consecutive identical requests are stored once.
     requests: Range<usize>,
     /// The range of the reads in [`Coalescer::reads`].
@@ -173,7 +173,7 @@ impl Coalescer {
         }
         self.sequences.push(ReadSequence {
             link: Rc::clone(&frame.owner),
-            context: (frame.topology, frame.db, frame.version == Version::Resp3),
+            context: (frame.topology, frame.db.to_wire(), frame.version == Version::Resp3),
             requests: requests_start..self.requests.len(),
             reads: reads_start..self.reads.len(),
         });

@@ -161,6 +161,16 @@ pub(super) async fn run(
         match transaction.run_attempt(&mut attempt).await? {
             None => {
                 stats::add(&state.commits, 1);
+                if caller != CommitCaller::Batch
+                    && split.head.spec.flags.contains(Flags::TRANSACTION_PARTS)
+                {
+                    node.stats.group_samples.add_step(
+                        split.head.spec,
+                        split.head.db,
+                        split.args,
+                        &[],
+                    );
+                }
                 report.borrow_mut().merge(attempt.report);
                 return Ok(attempt.merged);
             }

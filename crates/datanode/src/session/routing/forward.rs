@@ -194,7 +194,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             *progress_ms = now;
         }
         let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
-        let redirects = shared.redirects(command.head.db);
+        let redirects = shared.redirects(command.head.db, slot);
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,
             Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsTask,

@@ -110,7 +110,8 @@ fn is_batchable(command: &PendingCommand, first: &PendingCommand) -> bool {
     let RequestHead { spec, db, version } = command.head;
     command.slots.len() == 1
         && !db.is_unsharded()
-        && (db, version) == (first.head.db, first.head.version)
+        && db.is_identical(first.head.db)
+        && version == first.head.version
         && matches!(spec.run, Run::Keys(_) | Run::Split { .. })
         && !spec.runs_other_commands()
         && !spec.flags.intersects(Flags::NO_MULTI.and(Flags::READS_UNNAMED_KEYS))

@@ -5,6 +5,7 @@
 //! node delays only the scans that have reached its slots.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{Mode, ScanArgs, ScanCursor, ScanPage};
 use annulet_net::clock;
@@ -20,6 +21,10 @@ use crate::session::barrier;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::Retry;
+
+/// For how long after a call a cluster client may go on with its scan, in milliseconds. The NameNode adds no key group meanwhile, because
+/// a key could move to a node that the client has finished.
+const CLUSTER_SCAN_MS: u64 = 3_600_000;
 
 /// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
@@ -109,6 +114,7 @@ async fn scan_for_cluster_client(
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let node = &shared.node;
+    node.stats.scanned_until_ms.fetch_max(clock::boot_millis() + CLUSTER_SCAN_MS, Relaxed);
     let call = command.head.call(command.args.as_args());
     while let Some(obstacle) = scan_local(node, &call, scan, last, scanned).await?
         && let Some(cursor) = scanned.next

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::{forward, near_cache};
 use crate::exec::accounting::RequestArgs;
-use crate::exec::call::{Call, NotRun};
+use crate::exec::call::{Call, NotRun, crosses_hash_slots};
 use crate::exec::latency::Execution;
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
@@ -36,7 +36,7 @@ pub(crate) fn run_or_queue(
     slots: &[Slot],
 ) {
     let Request { spec, args, db, version, .. } = *request;
-    if slots.len() > 1 && connection.shared.mode == Mode::Cluster {
+    if connection.shared.mode == Mode::Cluster && crosses_hash_slots(spec, db, args, slots) {
         return connection.reply_error(Some(spec), &Error::CrossSlot);
     }
     let mut needs_other_slots = false;
@@ -195,7 +195,7 @@ fn queue(
         || is_ordered && request.is_followed && slots.len() == 1 && !head.db.is_unsharded();
     if let [slot] = slots[..]
         && !needs_backlog
-        && !shared.redirects(head.db)
+        && !shared.redirects(head.db, slot)
     {
         let route =
             || match routing.worker.routes.borrow_mut().owner(&shared.node, &shared.worker, slot) {

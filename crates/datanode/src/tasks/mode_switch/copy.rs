@@ -1,4 +1,4 @@
-//! Sends this node's keys of a database, and all their later changes, to the owners that they have in the other mode.
+//! Sends this node's moving keys, and all their later changes, to the owners that they have after the switch.
 //!
 //! Each slot is exported as for a migration. So a large key is sent once, in segments, and afterwards only its edits. The next batch
 //! leaves when all receivers have applied the previous one, which keeps the effects of each key in order. No batch is ever repeated:
@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use annulet_cluster::sharding::{Measurement, SwitchReport, SwitchState, SwitchStep};
+use annulet_cluster::sharding::{Measurement, SwitchReport, SwitchStep};
 use annulet_cluster::slot::SlotState;
 use annulet_cluster::view::View;
 use annulet_net::clock;
 use annulet_ring::{NodeId, Slot};
-use annulet_store::{Db, Effect, ExportProgress, SpilledEntries, translate_effects};
+use annulet_store::{Effect, ExportProgress, Relocation, SpilledEntries, translate_effects};
 
 use super::owned_slots;
 use crate::exec::mode_switch::{
@@ -87,14 +87,13 @@ pub(super) struct DatabaseCopy<'a> {
     peers: Peers<'a>,
     view: &'a View,
     attempt: u64,
-    /// The database in its old mode.
-    db: Db,
+    relocation: Relocation,
     measured: &'a Measurement,
-    /// This node's slots of the database. The first ones have an export.
+    /// This node's slots that may have moving keys. The first ones have an export.
     slots: Vec<Slot>,
     exports: &'a mut SlotExports,
-    /// The effects that have not been sent, by their receiver.
-    batch: BTreeMap<&'a NodeId, Vec<u8>>,
+    /// What has not been sent, by its receiver.
+    batch: BTreeMap<&'a NodeId, ApplyCopy>,
     /// The bytes of all effects so far.
     bytes: u64,
     /// The number of keys so far, without large ones.
@@ -107,18 +106,18 @@ impl<'a> DatabaseCopy<'a> {
         node: &'a Node,
         peers: Peers<'a>,
         view: &'a View,
-        switch: SwitchState,
+        (attempt, relocation): (u64, Relocation),
         measured: &'a Measurement,
         exports: &'a mut SlotExports,
     ) -> Self {
-        let db = Db::select(switch.db, view.settings().sharded_databases()).expect("a database");
-        let slots = owned_slots(node, view).filter(|slot| db.slot().is_none_or(|it| it == *slot));
+        let source = relocation.source_slot();
+        let slots = owned_slots(node, view).filter(|slot| source.is_none_or(|it| it == *slot));
         Self {
             node,
             peers,
             view,
-            attempt: switch.attempt,
-            db,
+            attempt,
+            relocation,
             measured,
             slots: slots.collect(),
             exports,
@@ -187,7 +186,7 @@ impl<'a> DatabaseCopy<'a> {
         }
         let mut entries = guard.entries();
         if !entries.is_exporting() {
-            entries.start_export_of(self.db);
+            entries.start_export_of(self.relocation);
             self.exports.0.extend(entries.export_id().map(|id| (slot, id)));
             return Ok(true);
         }
@@ -213,19 +212,36 @@ impl<'a> DatabaseCopy<'a> {
             spilled.append_to(&mut chunk).map_err(failure)?;
         }
         self.bytes += chunk.len() as u64;
-        let translated = translate_effects(self.db, &chunk, |slot, effect| {
+        let translated = translate_effects(self.relocation, &chunk, |slot, effect| {
             self.keys += u64::from(matches!(effect, Effect::Access { .. }));
             // The NameNode commits no switch while a slot has no owner.
             if let Some(owner) = self.view.owner(slot) {
-                effect.encode(self.batch.entry(&owner.id).or_default());
+                effect.encode(&mut self.batch.entry(&owner.id).or_default().effects);
             }
         });
         translated.map_err(|_| SwitchStep::Flushed)?;
-        if self.batch.values().map(Vec::len).sum::<usize>() >= BATCH_BYTES_MAX {
+        if self.batch.values().map(|it| it.effects.len()).sum::<usize>() >= BATCH_BYTES_MAX {
             self.send_batch().await?;
         }
         self.time_slice.step().await;
         Ok(progress)
+    }
+
+    /// Sends the watchers of the moving keys, which must be closed and completely sent. The originals stay in case the switch is aborted.
+    pub(super) async fn send_watchers(&mut self) -> Result<(), SwitchStep> {
+        let Relocation { from, to } = self.relocation;
+        for &slot in &self.slots {
+            let mut guard = lock(self.node, slot).await?;
+            let mut entries = guard.entries();
+            for (key, watchers) in
+                entries.watchers(from).filter(|(key, _)| self.relocation.takes(from, key, slot))
+            {
+                let Some(owner) = self.view.owner(to.slot_of(key)) else { continue };
+                let part = self.batch.entry(&owner.id).or_default();
+                part.watchers.extend(watchers.iter().map(|it| (key.to_vec(), it.node, it.number)));
+            }
+        }
+        self.send_batch().await
     }
 
     /// Sends the batch, and waits until all receivers and their replicas have applied it.
@@ -235,8 +251,8 @@ impl<'a> DatabaseCopy<'a> {
         let mut local = None;
         let mut calls = Vec::new();
         for member in self.view.members() {
-            let Some(effects) = self.batch.remove(&member.node.id) else { continue };
-            let request = ApplyCopy { attempt: self.attempt, db: self.db.in_other_mode(), effects };
+            let Some(part) = self.batch.remove(&member.node.id) else { continue };
+            let request = ApplyCopy { attempt: self.attempt, ..part };
             match member.node == me {
                 true => local = Some(request),
                 false => calls.push((&member.node.id, self.peers.send(member, &request, deadline))),
@@ -276,7 +292,7 @@ impl<'a> DatabaseCopy<'a> {
 /// Returns the report for a batch that `receiver` has not confirmed.
 fn refusal(receiver: &NodeId, error: AskError) -> SwitchStep {
     let reason = match error {
-        // Only a FLUSHALL ends an attempt on a node before the NameNode has ended it.
+        // Only a flush ends an attempt on a node before the NameNode has ended it.
         AskError::Failed(error) if error.code() == ATTEMPT_ENDED => return SwitchStep::Flushed,
         AskError::Failed(error) if error.code() == MEMORY_EXHAUSTED => {
             return failure(format!("on {receiver}, {COPY_TOO_LARGE}"));

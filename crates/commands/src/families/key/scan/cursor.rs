@@ -4,8 +4,14 @@ use annulet_ring::Slot;
 use annulet_store::{Db, ScanStep};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Marks the cursors that clients get in an unsharded database. Scans stop only between blocks of positions, so this bit is free.
-const UNSHARDED: u64 = 1;
+/// The bits of a client's cursor that tell the [order](order_of) of the scan. Scans stop only between blocks of positions, so these
+/// bits are free.
+const ORDER_BITS: u64 = 2 * Db::GENERATIONS as u64 - 1;
+
+/// Returns a number that changes whenever keys of a database get other slots.
+fn order_of(db: Db) -> u64 {
+    u64::from(db.generation()) << 1 | u64::from(db.is_unsharded())
+}
 
 /// The position of a scan: a slot, and a position in it that the store defines.
 ///
@@ -43,14 +49,14 @@ impl ScanCursor {
 
     /// Returns the cursor that a client of `db` gets for this position.
     pub(super) fn for_client(self, db: Db) -> Self {
-        Self { position: self.position | if db.is_unsharded() { UNSHARDED } else { 0 }, ..self }
+        Self { position: self.position | order_of(db), ..self }
     }
 
-    /// Returns where a scan of `db` continues with the cursor that a client has sent. A scan that began in the other mode of the
+    /// Returns where a scan of `db` continues with the cursor that a client has sent. A scan that began before a switch of the
     /// database begins again, because the keys have another order now.
     pub fn resume_in(self, db: Db) -> Self {
-        match (self.position & UNSHARDED != 0) == db.is_unsharded() {
-            true => Self { position: self.position & !UNSHARDED, ..self },
+        match self.position & ORDER_BITS == order_of(db) {
+            true => Self { position: self.position & !ORDER_BITS, ..self },
             false => db.slot().map_or(Self::START, Self::at),
         }
     }

@@ -49,7 +49,7 @@ impl<'a> BlockRequest<'a> {
         let args: [&[u8]; 13] = [
             b"BLOCK",
             decimal(id, self.id),
-            decimal(db, u64::from(self.db.code())),
+            decimal(db, u64::from(self.db.to_wire())),
             decimal(version, if self.version == Version::Resp3 { 3 } else { 2 }),
             decimal(micros, self.since.0),
             decimal(random, self.since.1),
@@ -77,7 +77,7 @@ impl<'a> BlockRequest<'a> {
         (11..=13).contains(&args.len()).then_some(())?;
         Some(Self {
             id: number(args.at(1))?,
-            db: Db::of_code(number(args.at(2))?)?,
+            db: Db::from_wire(number(args.at(2))?)?,
             version: match args.at(3) {
                 b"2" => Version::Resp2,
                 b"3" => Version::Resp3,

@@ -5,7 +5,7 @@
 //! the diagram gives their sizes in bytes.
 //!
 //! ```text
-//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 window:4 priority:1 index:1 id:8 topology:8 tracker:8   requests   ids or step   duplicates
+//! FWD resp:1 db:1 generation:1 count:2 ids-length:2 requests-length:4 budget-ms:4 window:4 priority:1 index:1 id:8 topology:8 tracker:8   requests   ids or step   duplicates
 //! RES count:2 id:8 tick:8   cell:4 for each command   replies
 //! ```
 
@@ -19,7 +19,7 @@ use crate::state::clients::reply_room::ReplyPriority;
 use crate::state::stall::Stall;
 use crate::state::stats::CallReport;
 
-const REQUEST_HEADER_BYTES: usize = 47;
+const REQUEST_HEADER_BYTES: usize = 48;
 const RESPONSE_HEADER_BYTES: usize = 21;
 /// This bit of the field `resp` is set if the frame ends with [`ForwardRequest::duplicates`].
 const HAS_DUPLICATES: u8 = 0x80;
@@ -105,7 +105,7 @@ impl<'a> ForwardRequest<'a> {
             (version | HAS_STEP, self.step)
         };
         fields.put_u8(if self.duplicates.is_empty() { version } else { version | HAS_DUPLICATES });
-        fields.put_u8(self.db.code());
+        fields.put_u16_le(self.db.to_wire());
         // The limits on the number of commands and on the size of a request keep these three within their fields.
         fields.put_u16_le(self.count as u16);
         fields.put_u16_le(trailer.len() as u16);
@@ -140,7 +140,7 @@ impl<'a> ForwardRequest<'a> {
             3 => Version::Resp3,
             _ => return Decoded::Malformed,
         };
-        let Some(db) = Db::of_code(fields.get_u8()) else { return Decoded::Malformed };
+        let Some(db) = Db::from_wire(fields.get_u16_le()) else { return Decoded::Malformed };
         let count = fields.get_u16_le();
         let ids_bytes = usize::from(fields.get_u16_le());
         let requests_bytes = fields.get_u32_le() as usize;

@@ -30,6 +30,7 @@ use super::{CommitCaller, EXEC, Obstacle, Parts, Transaction};
 use crate::exec::call::{OwnedCall, RequestHead};
 use crate::exec::interactive::{self, InteractiveResult, InteractiveRun, Suspension};
 use crate::exec::step::{FixedTime, Step};
+use crate::exec::wait_reason::WaitReason;
 use crate::peer::requests::RenewWorkspaces;
 use crate::peer::{durability, scripts};
 use crate::session::connection::state::ConnectionState;
@@ -38,7 +39,8 @@ use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{scan, scatter_gather};
 use crate::state::slots::busy::OffloadedCall;
 use crate::state::slots::transactions::{Renewal, WORKSPACE_LEASE_MS};
-use crate::state::stats::{self, CallReport};
+use crate::state::stall::Stall;
+use crate::state::stats::{self, CallReport, STEP_KEYS_MAX};
 use crate::util::time_slice::TimeSlice;
 
 /// A transaction counts as slow if an owner has a longer reply for it, in bytes.
@@ -57,6 +59,8 @@ struct Coordinator<'a, 'r> {
     leftovers: BTreeSet<Slot>,
     /// The slots in which the current attempt has a workspace, each with whether it has written there.
     workspaces: BTreeMap<Slot, bool>,
+    /// The first keys that the calls of the current attempt have used, for the learning of key groups.
+    touched: Vec<Vec<u8>>,
     /// For how many milliseconds the commands of the current attempt have run, without their calls.
     computed_ms: u64,
     /// How far the time of each attempt lies ahead of its beginning, in milliseconds. `None` while the transaction needs no fixed time.
@@ -95,6 +99,7 @@ pub(crate) async fn run(
         is_slow: false,
         leftovers: BTreeSet::new(),
         workspaces: BTreeMap::new(),
+        touched: Vec::new(),
         computed_ms: 0,
         lead_ms: None,
         time: UnixMillis(0),
@@ -107,6 +112,7 @@ pub(crate) async fn run(
         }
     };
     stats::add(&state.commits, outcome.is_ok().into());
+    shared.node.stats.group_samples.add_step(head.spec, head.db, args, &coordinator.touched);
     match head.spec.flags.contains(Flags::TRANSACTION_PARTS) {
         true => outcome,
         false => outcome.map_err(abort_reason),
@@ -121,6 +127,7 @@ impl Coordinator<'_, '_> {
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<Option<BytesMut>, Error> {
         let shared = self.transaction.shared;
+        self.begin_with_present_group();
         let mut progress_ms = clock::boot_millis();
         let permit = interactive::admit(&shared.node, &shared.worker, self.is_slow).await;
         let offloaded = self.is_slow.then(|| Arc::new(OffloadedCall::new(Some(self.call.head.db))));
@@ -193,6 +200,16 @@ impl Coordinator<'_, '_> {
         outcome
     }
 
+    /// Lets the next attempt use the patterns that the database has now. A switch does not wait for a script that names no moving key.
+    fn begin_with_present_group(&mut self) {
+        let db =
+            self.transaction.shared.node.memory.commands.databases.regrouped(self.call.head.db);
+        if !db.is_identical(self.call.head.db) {
+            Arc::make_mut(&mut self.call).head.db = db;
+        }
+        self.touched.clear();
+    }
+
     /// Sends one EXECUTE to the owners, and returns the answer for the commands. After an obstacle it ends the `commands`, and returns `None`
     /// when the next attempt may begin.
     async fn execute(
@@ -204,6 +221,8 @@ impl Coordinator<'_, '_> {
         let spec = if mode == CallMode::Read { &READ_PARTS } else { &EXEC };
         let split = SplitRequest { head: RequestHead { spec, db, version }, args: args.as_args() };
         let parts = &Parts::of(&split);
+        let room = if db == self.call.head.db { STEP_KEYS_MAX - self.touched.len() } else { 0 };
+        self.touched.extend((0..split.keys().min(room)).map(|key| split.key(key).to_vec()));
         let time = self.fixed_time();
         let Self { transaction, workspaces, .. } = self;
         let mut attempt = transaction.plan(parts, (*header, Arc::clone(view)), 0);
@@ -381,11 +400,28 @@ async fn renew(
     }
 }
 
-/// Runs a command such as SCAN or KEYS as it runs outside a transaction.
-async fn read_all_slots(shared: &ConnectionState, request: OwnerRequest) -> OwnerAnswer {
-    let OwnerRequest { db, version, args, .. } = request;
+/// Runs a command such as SCAN or KEYS as it runs outside a transaction. It runs again if a change of the key group has interrupted it.
+async fn read_all_slots(shared: &ConnectionState, mut request: OwnerRequest) -> OwnerAnswer {
+    let databases = &shared.node.memory.commands.databases;
+    let mut retry = Retry::new(&shared.node);
+    loop {
+        request.db = databases.regrouped(request.db);
+        match read_all_slots_once(shared, &request).await {
+            Err(_)
+                if !databases.is_open(request.db)
+                    && databases.current(request.db) == request.db =>
+            {
+                retry.wait(request.db.own_slot(), &WaitReason::Stalled(Stall::ModeSwitch)).await?;
+            }
+            answer => return answer,
+        }
+    }
+}
+
+async fn read_all_slots_once(shared: &ConnectionState, request: &OwnerRequest) -> OwnerAnswer {
+    let OwnerRequest { db, version, ref args, .. } = *request;
     let spec = resolve(args.as_args())?;
-    let call = &OwnedCall::new(RequestHead { spec, db, version }, args);
+    let call = &OwnedCall::new(RequestHead { spec, db, version }, args.clone());
     let mut out = BytesMut::new();
     let reply = &mut Reply::new(&mut out, version);
     match spec.run {
