@@ -122,6 +122,8 @@ impl Flags {
     pub const NO_COALESCING: Self = Self(1 << 52);
     /// Is a write that runs on a full node too, but may store a compressed value as a plain one. So keys are evicted before it.
     pub const MAY_DECOMPRESS: Self = Self(1 << 53);
+    /// Is a command of a plain cache. A transaction that has only such commands needs no key group.
+    pub const PLAIN_CACHE: Self = Self(1 << 54);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {

@@ -4,7 +4,7 @@
 //! keys of the database's current mode, and the keys of the other mode are *hidden*. A switch copies the keys into the other mode, and
 //! then changes which keys are hidden.
 //!
-//! The same switch changes the patterns of a [key group](crate::key_groups). It then copies, pauses and closes only the keys whose slot
+//! A switch also changes the patterns of a [key group](crate::key_groups). It then copies, pauses and closes only the keys whose slot
 //! changes, and a key is hidden while it is stored in a slot in which it does not belong.
 //!
 //! The NameNode publishes one [phase](SwitchPhase) after another, each when all members have reported the end of the previous phase.

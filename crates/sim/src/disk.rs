@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord, StoreState};
+use annulet_cluster::key_groups::KeyGroups;
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::sharding::Sharding;
@@ -62,6 +63,8 @@ pub(crate) struct DiskContent {
 pub(crate) struct ModeHistory {
     /// The present mode; `None` until the cluster has a member.
     pub(crate) is_sharded: Option<bool>,
+    /// The number of committed changes of its key group.
+    group_changes: u64,
     /// The times at which switches were committed.
     pub(crate) commits: Vec<Duration>,
     /// When the NameNode first went on without the latest commit, because its store was lost or rolled back.
@@ -203,23 +206,30 @@ impl DiskContent {
         }
     }
 
-    /// Records how one write to the store changes the mode of [`SWITCHED_DATABASE`].
+    /// Records how one write to the store changes the mode or the group of [`SWITCHED_DATABASE`].
     fn note_mode(&mut self, before: &DurableState, after: &DurableState) {
         let is_sharded = after.settings.sharded_databases().contains(SWITCHED_DATABASE);
         // A write without a new version reaches no node.
-        if after.version == before.version
-            || after.members.is_empty()
-            || self.modes.is_sharded.replace(is_sharded) != Some(!is_sharded)
-        {
+        if after.version == before.version || after.members.is_empty() {
+            return;
+        }
+        let [changes_before, changes] = [before, after].map(|it| {
+            KeyGroups::of(&it.settings).0.get(&SWITCHED_DATABASE).map_or(0, |group| group.changes)
+        });
+        let has_new_mode = self.modes.is_sharded.replace(is_sharded) == Some(!is_sharded);
+        if std::mem::replace(&mut self.modes.group_changes, changes) == changes && !has_new_mode {
             return;
         }
         let before = Sharding::of(&before.settings);
-        if before.closed().is_some() && before.sharded.contains(SWITCHED_DATABASE) != is_sharded {
+        let is_commit = before.sharded.contains(SWITCHED_DATABASE) != is_sharded
+            || changes == changes_before + 1;
+        if before.closed().is_some() && is_commit {
             self.modes.commits.push(sim::elapsed());
         } else if self.restores > 0 {
             self.modes.lost_at.get_or_insert(sim::elapsed());
         } else {
-            self.violations.push("K1: the mode of an open database changes".to_owned());
+            self.violations
+                .push("K1: the mode or the group of an open database changes".to_owned());
         }
     }
 

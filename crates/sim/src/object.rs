@@ -113,17 +113,28 @@ impl Object {
         self.database == 0 || self.is_switched()
     }
 
-    /// Returns the object's key, or the prefix of its keys. It is a hash tag only if the database may be sharded.
+    /// Whether the key is a hash tag. Such a key is in no group, and stays in its slot while others move.
+    fn has_hash_tag(self) -> bool {
+        if self.is_switched() {
+            self.kind == ObjectKind::Bank
+        } else {
+            self.database == 0 && !self.kind.is_spread()
+        }
+    }
+
+    /// Returns the object's key, or the prefix of its keys.
     pub(crate) fn key(self) -> String {
         let name = format!("{:?}:{}", self.kind, self.number);
-        if self.may_be_sharded() && !self.kind.is_spread() { format!("{{{name}}}") } else { name }
+        if self.has_hash_tag() { format!("{{{name}}}") } else { name }
     }
 
     /// Returns the slots of the object's keys for each mode that its database may have.
     pub(crate) fn slots(self) -> Vec<Slot> {
-        let members = if self.kind.is_spread() { MEMBERS } else { self.may_be_sharded().into() };
-        let sharded =
-            (0..members).map(|member| Slot::of_key(format!("{}:{member}", self.key()).as_bytes()));
+        let keys = match self.kind.is_spread() {
+            true => Vec::from_iter((0..MEMBERS).map(|member| format!("{}:{member}", self.key()))),
+            false => Vec::from_iter(self.may_be_sharded().then(|| self.key())),
+        };
+        let sharded = keys.iter().map(|key| Slot::of_key(key.as_bytes()));
         let unsharded = Slot::of_database(self.database).filter(|_| self.database != 0);
         sharded.chain(unsharded).collect()
     }

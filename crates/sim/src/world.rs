@@ -336,6 +336,8 @@ pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmo
         replicas: world.replication.replicas,
         replication: world.replication.mode.to_string(),
         secret: Some(secret()),
+        // The checkers expect the keys of database 0 in their hash slots.
+        automatic_groups: false,
         ..annulet_namenode::Config::default()
     };
     world.configure(host.number, &mut config);

@@ -5,7 +5,7 @@
 mod backoffs;
 mod clock;
 mod cluster;
-mod groups;
+
 mod health;
 mod leader;
 mod member;

@@ -66,7 +66,11 @@ const PUBLISH: Spec = Spec {
     name: "publish",
     summary: "Sends a message to the subscribers of a channel and returns their number.",
     arity: Arity::Exactly(3),
-    flags: Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST),
+    flags: Flags::PUBSUB
+        .and(Flags::LOADING)
+        .and(Flags::STALE)
+        .and(Flags::FAST)
+        .and(Flags::PLAIN_CACHE),
     run: Run::PubSub(PubSub::Publish(ChannelKind::Named)),
     ..SUBSCRIBE
 };

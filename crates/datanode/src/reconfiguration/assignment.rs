@@ -276,15 +276,7 @@ pub(crate) fn configure(
     apply_policy(node, &view);
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
-    let sharding = Sharding::of(view.settings());
-    let groups = KeyGroups::of(view.settings());
-    node.migration.mode_switch.sweeps.follow(&groups, view.settings().version_of(KEY_GROUPS));
-
-    node.memory.set_placement(sharding, &groups);
-    // Only keys that were loaded from the disk can be hidden at the start.
-    if node.settings.start_version.get().is_none() && node.slots.keyspace().used_bytes() > 0 {
-        node.memory.allow_for_hidden_keys(node.memory.hidden_bytes(sharding));
-    }
+    let has_moved_keys = apply_placement(node, &before, &view);
     let mut changed = before.settings().clone().learn(view.settings());
     changed.retain(|(name, _)| {
         !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)
@@ -304,9 +296,8 @@ pub(crate) fn configure(
     // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
     let mut invalidates_caches =
         has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
-    invalidates_caches |= sharding.sharded != before.settings().sharded_databases();
     // `annulet export` begins again at this invalidation, because its scan may have missed keys that have moved.
-    invalidates_caches |= groups.changes() != KeyGroups::of(before.settings()).changes();
+    invalidates_caches |= has_moved_keys;
     let has_read_leases = view.settings().has_read_leases();
     // Measured once, and only if a slot lacks a replica.
     let may_keep_stale = LazyCell::new(|| stale_replicas::may_keep(node, &view));
@@ -353,6 +344,20 @@ pub(crate) fn configure(
     node.slots.changed();
     node.pubsub.release_messages();
     Ok(dropped)
+}
+
+/// Puts the modes and the groups of a new view into effect. Returns whether a switch was committed since the view `before`.
+fn apply_placement(node: &Node, before: &View, view: &View) -> bool {
+    let sharding = Sharding::of(view.settings());
+    let groups = KeyGroups::of(view.settings());
+    node.migration.mode_switch.sweeps.follow(&groups, view.settings().version_of(KEY_GROUPS));
+    node.memory.set_placement(sharding, &groups);
+    // Only keys that were loaded from the disk can be hidden at the start.
+    if node.settings.start_version.get().is_none() && node.slots.keyspace().used_bytes() > 0 {
+        node.memory.allow_for_hidden_keys(node.memory.hidden_bytes(sharding));
+    }
+    sharding.sharded != before.settings().sharded_databases()
+        || groups.changes() != KeyGroups::of(before.settings()).changes()
 }
 
 /// Puts the replication policy of a new view into effect, before that view is stored.

@@ -15,6 +15,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest pause between two switches, in milliseconds.
 const SWITCH_PAUSE_MS_MAX: u64 = 300;
 const FLUSH_PERCENT: u64 = 20;
+/// A run changes the group of the sharded database, and not its mode, in one of these percentages of its switches.
+const GROUP_PERCENTS: [u64; 3] = [0, 70, 95];
+/// Patterns for all, some or none of the keys of each switched object. Some overlap.
+const PATTERNS: [&str; 9] = [
+    "Spread:0:0",
+    "Spread:0:1",
+    "Spread:*",
+    "SpreadQueue:0:0",
+    "SpreadQueue:*",
+    "Spread*",
+    "Queue:0",
+    "Register:*",
+    "Lock:0",
+];
 /// The error codes that promise that a switch has changed nothing.
 const SWITCH_REFUSALS: [&str; 2] = ["ABORTED", "TRYAGAIN"];
 
@@ -55,15 +69,20 @@ pub(crate) async fn set_replicas(
     Ok(())
 }
 
-/// Keeps switching the mode of a database. A switch with a flush enters the history of each object there as one deletion (K2).
+/// Keeps switching the mode and the key group of a database. A switch with a flush enters the history of each object there as one deletion (K2).
 pub(crate) async fn switch_modes(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let db = SWITCHED_DATABASE.to_string();
     let mut is_sharded = false;
+    let group_percent = GROUP_PERCENTS[(world.seed % GROUP_PERCENTS.len() as u64) as usize];
     while !world.stop.get() {
         think(&mut random, SWITCH_PAUSE_MS_MAX).await;
         let Ok(mut wire) = RawClient::connect(&world.leader().address()).await else { continue };
+        if is_sharded && random.percent(group_percent) {
+            change_group(&mut wire, &mut random).await;
+            continue;
+        }
         let mut request = vec![if is_sharded { "UNSHARD" } else { "SHARD" }, &db];
         let mut deletions = Vec::new();
         if random.percent(FLUSH_PERCENT) {
@@ -94,6 +113,18 @@ pub(crate) async fn switch_modes(world: Rc<SimCluster>, host: u32) -> turmoil::R
         }
     }
     Ok(())
+}
+
+/// Removes a random pattern from the group of the switched database, or else adds it together with another one.
+async fn change_group(wire: &mut RawClient, random: &mut Random) {
+    let db = SWITCHED_DATABASE.to_string();
+    let [first, second] = [(); 2].map(|()| PATTERNS[random.below(PATTERNS.len() as u64) as usize]);
+    let mut answer = wire.call(&["GROUP", "REMOVE", &db, first]).await;
+    if matches!(&answer, Ok(RawReply::Error(text)) if text.contains("has no pattern")) {
+        let second = if random.percent(20) { second } else { first };
+        answer = wire.call(&["GROUP", "ADD", &db, first, second]).await;
+    }
+    tracing::info!(first, second, ?answer, "change of the group");
 }
 
 /// Keeps asking the NameNode to forget each node that a fault has affected. It refuses unless the node has failed.

@@ -17,25 +17,17 @@ use crate::log::Effect;
 use crate::log::backlog::{Backlog, LogOverflow, SlotLogBudget};
 use crate::primitives::{Db, Relocation, UnixMillis};
 use crate::slot::metadata::ExportStage;
-use crate::slot::partial_export::{PartialCollection, PartialValue, PartialValues};
+use crate::slot::partial_export::{
+    PartialCollection, PartialValue, PartialValues, SEGMENT_BYTES_MAX, segment_bytes,
+};
 use crate::slot::spill::{SpilledEntries, effect_bytes_of_stub};
 use crate::slot::undo::WriteKind;
 use crate::slot::{ChangeKind, Entries};
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::value::AnyCollection;
 
-/// Values longer than this are sent in segments.
-pub(crate) const SEGMENT_BYTES_MAX: usize = 64 * 1024;
-
-/// Largest segment of a value with a long key. Every segment repeats the key, so segments are at least as long as the key.
-const SEGMENT_OF_LONG_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// A chunk of the export of one database ends after this many blocks, which may hold only keys of other databases.
 const FILTERED_BLOCKS_MAX: usize = 128;
-
-pub(crate) fn segment_bytes(key: &[u8]) -> usize {
-    key.len().clamp(SEGMENT_BYTES_MAX, SEGMENT_OF_LONG_KEY_BYTES_MAX)
-}
 
 /// Whether an export has more to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

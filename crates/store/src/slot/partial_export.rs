@@ -13,11 +13,21 @@ use crate::log::Effect;
 use crate::log::backlog::{Backlog, SlotLogBudget};
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::{Db, UnixMillis};
-use crate::slot::export::{ChunkWriter, SEGMENT_BYTES_MAX, segment_bytes};
+use crate::slot::export::ChunkWriter;
 use crate::value::AnyCollection;
 
 /// Minimum free room in a chunk for starting a segment, unless the chunk is empty.
 const ROOM_BYTES_MIN: usize = 4 * 1024;
+
+/// Values longer than this are sent in segments.
+pub(crate) const SEGMENT_BYTES_MAX: usize = 64 * 1024;
+
+/// Largest segment of a value with a long key. Every segment repeats the key, so segments are at least as long as the key.
+const SEGMENT_OF_LONG_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+pub(crate) fn segment_bytes(key: &[u8]) -> usize {
+    key.len().clamp(SEGMENT_BYTES_MAX, SEGMENT_OF_LONG_KEY_BYTES_MAX)
+}
 
 /// The progress of sending one large value.
 #[derive(Clone)]

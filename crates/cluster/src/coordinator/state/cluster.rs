@@ -12,6 +12,7 @@ use crate::coordinator::api::{
     Absence, Decision, DepartedNode, DurableState, Effect, GRACE_MS, LinkId, Options, SlotRecord,
     StoreState, StoredMember, record_departure,
 };
+use crate::key_groups::GroupLoad;
 use crate::message::{ClusterId, Config, MemberInfo, MemberState, MemberUpdate, ToNode};
 use crate::policy::ClusterPolicy;
 use crate::protection::ProtectedSlots;
@@ -494,6 +495,26 @@ impl Cluster {
             ids.iter().filter_map(|id| Some(self.members.get(id)?.info.clone())).collect();
         let departed = ids.into_iter().filter(|id| !self.members.contains_key(id)).collect();
         MemberUpdate::Delta { changed, departed }
+    }
+
+    /// Returns the owner and the replicas of the slot that has the group of a database.
+    pub(crate) fn group_holders(&self, db: u8) -> impl Iterator<Item = &NodeId> {
+        Slot::of_database(db)
+            .into_iter()
+            .flat_map(|slot| self.slots.get(slot).holders())
+            .map(|it| &it.id)
+    }
+
+    /// Returns what those nodes have last reported about the group.
+    pub(crate) fn group_loads(&self, db: u8) -> impl Iterator<Item = (&NodeId, &GroupLoad)> {
+        self.group_holders(db).filter_map(move |id| {
+            Some((id, self.members.get(id)?.load.groups.iter().find(|it| it.db == db)?))
+        })
+    }
+
+    /// Returns the NameNode's wall time in seconds since 1970.
+    pub(crate) fn unix_seconds(&self, now_ms: u64) -> u64 {
+        now_ms.wrapping_add_signed(self.observed.clock_reading.unwrap_or(0)) / 1000
     }
 
     /// Returns a delta with these slots, and with the settings that have changed after `from_version`.

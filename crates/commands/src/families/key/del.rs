@@ -18,7 +18,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
-    flags: Flags::WRITE.and(Flags::KEYSPACE).and(Flags::DELETE).and(Flags::IGNORES_VALUES),
+    flags: Flags::WRITE
+        .and(Flags::KEYSPACE)
+        .and(Flags::DELETE)
+        .and(Flags::IGNORES_VALUES)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Split { run, merge: MergePolicy::Sum },
     extras: &Extras::NONE,
 };

@@ -25,7 +25,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::FAST)
         .and(Flags::KEYSPACE)
         .and(Flags::UPDATE)
-        .and(Flags::IGNORES_VALUES),
+        .and(Flags::IGNORES_VALUES)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::AtLeast(3),
     keys: Keys::At(1),
-    flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES),
+    flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES).and(Flags::PLAIN_CACHE),
     run: Run::Keys(run),
     extras: &expire_extras(ExpiryFormat::InMillis),
 };

@@ -20,7 +20,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_COALESCING)
         .and(Flags::FAST)
         .and(Flags::KEYSPACE)
-        .and(Flags::IGNORES_VALUES),
+        .and(Flags::IGNORES_VALUES)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Split { run, merge: MergePolicy::Sum },
     extras: &Extras::NONE,
 };

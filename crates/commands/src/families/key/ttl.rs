@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: TTL_FLAGS,
+    flags: TTL_FLAGS.and(Flags::PLAIN_CACHE),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

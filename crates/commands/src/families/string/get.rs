@@ -18,7 +18,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS).and(Flags::LOADS_OWN_VALUE),
+    flags: Flags::READ
+        .and(Flags::FAST)
+        .and(Flags::ACCESS)
+        .and(Flags::LOADS_OWN_VALUE)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -23,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
-    flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
+    flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS).and(Flags::PLAIN_CACHE),
     run: Run::Split { run, merge: MergePolicy::Values },
     extras: &Extras::NONE,
 };

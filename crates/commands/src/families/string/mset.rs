@@ -20,7 +20,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DENY_OOM)
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE)
-        .and(Flags::IGNORES_VALUES),
+        .and(Flags::IGNORES_VALUES)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Split { run, merge: MergePolicy::Ok },
     extras: &Extras { events: EventRule::Named("set"), ..Extras::NONE },
 };

@@ -21,7 +21,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DENY_OOM)
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE)
-        .and(Flags::IGNORES_VALUES),
+        .and(Flags::IGNORES_VALUES)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Keys(run),
     extras: &Extras {
         events: EventRule::SetAndExpire,

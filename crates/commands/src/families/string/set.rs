@@ -42,7 +42,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DENY_OOM)
         .and(Flags::ACCESS)
         .and(Flags::UPDATE)
-        .and(Flags::VARIABLE),
+        .and(Flags::VARIABLE)
+        .and(Flags::PLAIN_CACHE),
     run: Run::Keys(run),
     extras: &Extras {
         key_access: Some(key_access),

@@ -17,11 +17,6 @@ const STEPS_MAX: usize = 12;
 const CALLS_MAX: usize = 6;
 /// The most keys in the sample of one step.
 pub(crate) const STEP_KEYS_MAX: usize = 48;
-/// The commands of a plain cache. A transaction that has no other command needs no group.
-const CACHE_COMMANDS: [&str; 15] = [
-    "get", "mget", "set", "setex", "psetex", "mset", "expire", "pexpire", "persist", "del",
-    "unlink", "exists", "touch", "ttl", "publish",
-];
 
 /// The samples since the latest heartbeat.
 #[derive(Debug, Default)]
@@ -38,7 +33,8 @@ impl GroupSampler {
                 db: db.number(),
                 // No pattern matches a key with a hash tag, which its shortened name may have lost.
                 key: if has_hash_tag(key) { String::new() } else { sampled_name(key) },
-                is_cache_read: matches!(spec.name, "get" | "mget"),
+                is_cache_read: spec.group == Group::String
+                    && spec.flags.contains(Flags::PLAIN_CACHE.and(Flags::READ)),
             });
         }
     }
@@ -48,7 +44,7 @@ impl GroupSampler {
         let mut is_cache = true;
         let mut is_queue_like = false;
         let mut classify = |spec: &Spec| {
-            is_cache &= CACHE_COMMANDS.contains(&spec.name);
+            is_cache &= spec.flags.contains(Flags::PLAIN_CACHE);
             is_queue_like |= spec.is_script()
                 || matches!(spec.group, Group::List | Group::SortedSet | Group::Stream);
             !is_queue_like

@@ -9,14 +9,19 @@ use super::*;
 const FINISH: &str = "*step";
 
 /// Returns a client of `entry` that has queued an INCR of each key.
-fn queue_increments(entry: Node, keys: &[&String]) -> Connection {
+pub(super) fn queue_increments(entry: Node, keys: &[&String]) -> Connection {
     let mut client = entry.connect();
     client.multi(keys.iter().map(|key| ["INCR", key]));
     client
 }
 
 /// Sends EXEC, and holds the first frame with `word` between two nodes.
-fn exec_until(client: &mut Connection, sender: Node, receiver: Node, word: &str) -> HeldFrame {
+pub(super) fn exec_until(
+    client: &mut Connection,
+    sender: Node,
+    receiver: Node,
+    word: &str,
+) -> HeldFrame {
     let trap = Trap::set(sender, receiver, word);
     client.send("EXEC");
     trap.wait()

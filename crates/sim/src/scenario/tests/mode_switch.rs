@@ -26,7 +26,7 @@ fn owner_and_other() -> (Node, Node) {
     (owner, cluster::nodes().into_iter().find(|it| *it != owner).expect("two nodes run"))
 }
 
-fn inspector(node: Node) -> NodeInspector {
+pub(super) fn inspector(node: Node) -> NodeInspector {
     runner::with(|it| it.world.processes.borrow()[&node.host()].inspector.clone()).expect("it runs")
 }
 
