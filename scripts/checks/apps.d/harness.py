@@ -1,6 +1,7 @@
 """What scripts/checks/apps tells an application: where to connect, and whether the cluster is still being changed."""
 import os
 import pathlib
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 HOST = "127.0.0.1"
@@ -20,6 +21,14 @@ def together(*calls):
     """Runs each call, a function and its arguments, in a thread; returns their results. An exception of one is raised here."""
     with ThreadPoolExecutor(len(calls)) as pool:
         return [future.result() for future in [pool.submit(*call) for call in calls]]
+
+
+def warm_rate(measure, warm_up, jobs):
+    """Calls `measure(warm_up)` for the time that the runner asks for, and at least once. Then returns `measure(jobs)`."""
+    end = time.monotonic() + float(os.environ["WARM_UP_S"])
+    while measure(warm_up) and time.monotonic() < end:
+        pass
+    return measure(jobs)
 
 
 def check(holds, what):

@@ -7,7 +7,7 @@ cluster     the processes of annulet on those hosts
 history     the record of what clients sent and got
 workloads   the clients that produce a history
 filler      a client that keeps the nodes full
-switches    an administrator who shards and unshards databases
+switches    an administrator who shards and unshards databases, or changes a key group
 owners      the record of which node has owned which slots
 conditions  which keys may be evicted, and what the clocks of their owners showed
 checker     the search for anomalies in a history

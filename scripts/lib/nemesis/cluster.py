@@ -59,7 +59,7 @@ class Settings:
     eagerly: str | None = None
     # The eviction policy of the sharded database on nodes that are kept full, or None for nodes with plenty of memory.
     full: str = None
-    # The databases whose modes are switched during the run.
+    # The databases whose modes or groups are switched during the run.
     switched: tuple = ()
     # Whether the wall clocks of the DataNodes and NameNodes can be set.
     has_clocks: bool = False
@@ -247,9 +247,9 @@ class Cluster:
         return len(counts) == len(self.started_nodes()) and all(counts.values())
 
     def is_switching(self):
-        """Returns whether the mode of a database is being switched."""
+        """Returns whether the mode or the group of a database is being switched."""
         status = self.status()
-        return bool(status) and any("is being switched" in reason for reason in status["reasons"])
+        return bool(status) and any(" is being " in reason and "database" in reason for reason in status["reasons"])
 
     def is_stuck_for_memory(self):
         """Returns whether every started DataNode is a member and every slot is served, and only memory keeps slots from their places."""

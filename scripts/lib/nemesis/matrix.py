@@ -45,6 +45,8 @@ MATRIX = dict(enumerate((
     "--replicas 0 --storage memory --full allkeys-lru",
     "--eagerly spill --full no --storage memory",
     "--eagerly compress --full no",
+    "--groups --full no --near-cache",
+    "--groups --full volatile-lru --storage disk",
 ), 1))
 
 

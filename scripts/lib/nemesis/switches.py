@@ -1,4 +1,4 @@
-"""An administrator who keeps switching the modes of databases, with their keys."""
+"""An administrator who keeps switching the modes of databases, with their keys, or the patterns of a key group."""
 import contextlib
 import json
 import random
@@ -6,6 +6,7 @@ import re
 import threading
 
 from .. import Failed
+from .cluster import Cluster
 from .history import SHARDED_DATABASE
 
 PAUSE_MAX_S = 0.2
@@ -13,19 +14,36 @@ RETRY_PAUSE_S = 0.5
 TIMEOUT_S = 40
 # These errors are too frequent to be worth a line.
 NOT_BEGUN = re.compile("is not settled|cannot reach the NameNode")
+PATTERNS = ("append:*", "counter:*", "register:*", "queue:*", "lock:*", "expiry:*", "cache:1:*", "transfer:*", "transfer:1:*")
 
 
-def switched_databases(is_full):
-    """Returns the databases to switch. The sharded database of a full cluster does not fit on one node."""
+def switched_databases(change, is_full):
+    """Returns the databases whose keys `change` moves. The sharded database of a full cluster does not fit on one node."""
+    if change is not switch_mode:
+        return (SHARDED_DATABASE,) if change else ()
     return (1,) if is_full else (SHARDED_DATABASE, 1)
 
 
+def switch_mode(cluster: Cluster, generator: random.Random) -> str | None:
+    """Gives one of the `switched` databases a random mode. Describes the change, if it is one."""
+    database, verb = generator.choice(cluster.settings.switched), generator.choice(("shard", "unshard"))
+    result = json.loads(cluster.admin(verb, database, "--yes", "--json", timeout_s=TIMEOUT_S))
+    return f"database {database} is {verb}ed with {result['kept_keys']:,} keys" if result["changed"] else None
+
+
+def change_group(cluster: Cluster, generator: random.Random) -> str | None:
+    """Adds a random pattern to the group of the sharded database, or removes it. Describes the change, if it is one."""
+    pattern = generator.choice(PATTERNS)
+    rows = json.loads(cluster.admin("group", "list", "--json"))["groups"]
+    verb = "remove" if any(row["pattern"] == pattern for row in rows) else "add"
+    result = json.loads(cluster.admin("group", verb, SHARDED_DATABASE, pattern, "--json", timeout_s=TIMEOUT_S))
+    return f"group {verb} {pattern} has moved {result['moved_keys']:,} keys" if result["changed"] else None
+
+
 @contextlib.contextmanager
-def keep_switching(experiment):
-    """Shards and unshards the `switched` databases of the cluster until the end of `with`. It is a problem if no switch commits."""
-    cluster = experiment.cluster
+def keep_switching(experiment, change):
+    """Calls `switch_mode` or `change_group` until the end of `with`. It is a problem if no switch commits."""
     generator = random.Random(f"{experiment.seed} switches")
-    next_verbs = {database: "unshard" if database == SHARDED_DATABASE else "shard" for database in cluster.settings.switched}
     stopped = threading.Event()
     committed = 0
     failed = 0
@@ -33,22 +51,18 @@ def keep_switching(experiment):
     def switch():
         nonlocal committed, failed
         while not stopped.wait(generator.uniform(0, PAUSE_MAX_S)):
-            database = generator.choice(cluster.settings.switched)
-            verb = next_verbs[database]
             try:
-                result = json.loads(cluster.admin(verb, database, "--yes", "--json", timeout_s=TIMEOUT_S))
+                description = change(experiment.cluster, generator)
             except Failed as error:
-                # If the switch has committed all the same, the next attempt changes nothing.
                 reason = str(error).rpartition("annulet: ")[2].strip()
                 if not NOT_BEGUN.search(reason):
                     failed += 1
-                    experiment.say(f"{verb} {database} has failed: {reason}")
+                    experiment.say(f"a switch has failed: {reason}")
                 stopped.wait(RETRY_PAUSE_S)
                 continue
-            next_verbs[database] = "unshard" if verb == "shard" else "shard"
-            if result["changed"]:
+            if description:
                 committed += 1
-                experiment.say(f"database {database} is {verb}ed with {result['kept_keys']:,} keys")
+                experiment.say(description)
 
     thread = threading.Thread(target=switch, daemon=True)
     thread.start()

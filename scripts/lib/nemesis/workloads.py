@@ -248,7 +248,8 @@ class Client:
         # The keys of a workload are replaced one after the other.
         generation = int(now() / KEY_LIFETIME_S + index / len(KEY_DATABASES))
         name = f"{workload}:{index}:{generation}"
-        return Key(KEY_DATABASES[index], name if workload == "transfer" and index % 3 else f"{{{name}}}")
+        # No key group takes a key with a hash tag.
+        return Key(KEY_DATABASES[index], name if index % 3 else f"{{{name}}}")
 
     def _read(self, workload, key):
         command, convert = read_command(workload, key)

@@ -44,6 +44,7 @@ mod functions;
 mod hash_migration;
 mod hot_keys;
 mod join;
+mod key_groups;
 mod large_migrations;
 mod latency;
 mod load_balancing;

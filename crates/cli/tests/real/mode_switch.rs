@@ -19,14 +19,14 @@ const KEYS: usize = 5000;
 
 /// Runs a command of `annulet` that has to succeed, and returns its output.
 #[track_caller]
-fn succeeds(cluster: &Cluster, line: &str) -> String {
+pub(crate) fn succeeds(cluster: &Cluster, line: &str) -> String {
     let output = cluster.annulet(&line.split(' ').collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {}", text(&output));
     text(&output)
 }
 
 #[track_caller]
-fn fails(cluster: &Cluster, line: &str) -> String {
+pub(crate) fn fails(cluster: &Cluster, line: &str) -> String {
     let output = cluster.annulet(&line.split(' ').collect::<Vec<_>>());
     assert!(!output.status.success(), "{line}: {}", text(&output));
     text(&output)

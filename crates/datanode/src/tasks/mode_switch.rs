@@ -324,7 +324,8 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     }
     let sharding = Sharding::of(view.settings());
     let switched = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
-    let switched: Vec<Db> = switched.filter_map(|db| Db::select(db, sharding.sharded)).collect();
+    let switched = switched.filter_map(|db| Db::select(db, sharding.sharded));
+    let switched = Vec::from_iter(switched.map(|db| node.memory.commands.databases.regrouped(db)));
     let me = node.topology.me();
     // The limit stays raised until the owners of this node's replicas have deleted their hidden keys too.
     let is_limit_raised = node.slots.keyspace().copy_bytes() > 0;

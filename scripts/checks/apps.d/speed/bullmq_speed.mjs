@@ -19,6 +19,7 @@ async function jobsPerSecond(jobs) {
   return rate;
 }
 
-await jobsPerSecond(WARM_UP);
+do await jobsPerSecond(WARM_UP);
+while (performance.now() < 1000 * Number(process.env.WARM_UP_S));
 console.log(await jobsPerSecond(JOBS));
 await queue.close();

@@ -4,7 +4,7 @@ import sys
 import time
 
 from celery import Celery, group
-from harness import HOST, PORT, QUEUE_DB
+from harness import HOST, PORT, QUEUE_DB, warm_rate
 
 URL = f"redis://{HOST}:{PORT}/{QUEUE_DB}"
 WARM_UP, TASKS = 200, 2000
@@ -27,8 +27,7 @@ def tasks_per_second(tasks):
 def main():
     worker = subprocess.Popen([sys.executable, "-m", "celery", "-A", "celery_speed", "worker", "--concurrency", "2",
                                "--loglevel", "ERROR", "--without-mingle", "--without-gossip"])
-    tasks_per_second(WARM_UP)
-    rate = tasks_per_second(TASKS)
+    rate = warm_rate(tasks_per_second, WARM_UP, TASKS)
     worker.terminate()
     worker.wait(20)
     # Last, since the worker says good-bye on the same output.

@@ -36,13 +36,13 @@ pub(super) fn describe_groups(snapshot: &Snapshot<'_>, status: &mut Status) {
             )
         };
         let parts = [
-            (members(true), "because transactions used them together"),
-            (members(false), "as an operator has asked"),
+            (members(true), "learned, because transactions use them together"),
+            (members(false), "added by an operator"),
         ];
         let parts = parts
             .iter()
             .filter(|(it, _)| !it.is_empty())
-            .map(|(it, reason)| format!("{it}, {reason}"));
+            .map(|(it, reason)| format!("{it} ({reason})"));
         let place = node.map(|id| format!(" on {id}")).unwrap_or_default();
         status.notes.push(format!(
             "database {db} keeps these keys together{place}: {}",

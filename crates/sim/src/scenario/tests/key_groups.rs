@@ -123,6 +123,10 @@ fn a_node_that_has_not_heard_of_the_commit_holds_back_only_the_moving_keys() {
     let job = &job_on(source);
     let mut count = 1;
     home.call(["INCR", job]).is(count);
+    // The first key of a node waits for the NameNode (R33).
+    for node in [home, source, third] {
+        node.call(["INCR", &node.key()]).is(1);
+    }
     for (late, change) in [source, third, home].into_iter().flat_map(|it| [(it, ADD), (it, REMOVE)])
     {
         let (mut admin, frame) = change_until(change, BEFORE_COMMIT, late);
@@ -152,7 +156,7 @@ fn a_change_waits_for_an_intent_on_a_moving_key_or_is_aborted() {
         let mut admin = NAMENODE.connect();
         admin.send(ADD);
         if is_aborted {
-            admin.read().fails("TRYAGAIN");
+            admin.read().fails("ABORTED");
             apply.release();
         } else {
             run_for(Duration::from_millis(300));
@@ -178,7 +182,7 @@ fn a_write_that_is_retried_after_a_failover_runs_once_because_its_key_has_not_mo
     run_for(Duration::from_millis(100));
     owner.kill();
     reply.cut();
-    admin.read().fails("TRYAGAIN");
+    admin.read().fails("ABORTED");
     client.read().is(1);
     cluster::settle();
     NAMENODE.call(ADD).is(1);
@@ -274,8 +278,11 @@ fn a_dump_has_the_whole_group_in_its_slot_and_no_hidden_key() {
 #[test]
 fn the_nodes_bring_the_patterns_back_when_the_store_is_lost_while_all_are_down() {
     let nodes: [Node; 3] = cluster::with().data_dirs().start();
-    let all = fill_both(nodes[0]);
+    let mut all = fill_both(nodes[0]);
     NAMENODE.call(ADD).is(JOBS as i64);
+    // Only the group's slot has this key.
+    all.push("q:new".to_owned());
+    keys::set_all(nodes[0].connect(), &all[all.len() - 1..]);
     NAMENODE.kill();
     nodes.iter().for_each(|it| it.kill());
     runner::with(|it| it.world.disk.content().restore_backup(None));
@@ -370,6 +377,22 @@ fn blocked_clients_follow_their_keys() {
 }
 
 #[test]
+fn a_pipeline_finds_the_group_right_after_select_and_reset() {
+    let [_, _] = cluster::start();
+    let [home, other] = by_role();
+    let job = &job_on(other);
+    NAMENODE.call(ADD).is(0);
+    let increment = &*format!("INCR {job}");
+    for (node, count) in [(home, 0), (other, 2)] {
+        let mut client = node.connect().select(UNSHARDED);
+        let [_, first, _, _, second] =
+            client.pipeline(["SELECT 0", increment, "SELECT 1", "RESET", increment]);
+        first.is(count + 1);
+        second.is(count + 2);
+    }
+}
+
+#[test]
 fn a_flush_aborts_a_change_and_no_key_returns() {
     let [a, _] = cluster::start();
     fill_both(a);
@@ -421,7 +444,7 @@ fn learn_queue(options: cluster::ClusterBuilder) -> (Connection, usize) {
 #[test]
 fn a_pattern_that_an_operator_has_removed_is_not_learned_again() {
     let (mut client, mut jobs) = learn_queue(cluster::with());
-    assert!(cluster::status()["notes"].to_string().contains("q:*, because transactions"));
+    assert!(cluster::status()["notes"].to_string().contains("q:* (learned"));
     NAMENODE.call(REMOVE).succeeds();
     let end = now() + Duration::from_secs(35);
     while now() < end {
