@@ -9,7 +9,7 @@ use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord, StoreStat
 use annulet_cluster::key_groups::KeyGroups;
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::policy::ClusterPolicy;
-use annulet_cluster::sharding::Sharding;
+use annulet_cluster::sharding::{Sharding, SwitchPhase};
 use annulet_namenode::{MetaStore, StoreError};
 use annulet_net::sim;
 use annulet_ring::{Epoch, NodeRef, Slot};
@@ -223,7 +223,7 @@ impl DiskContent {
         let before = Sharding::of(&before.settings);
         let is_commit = before.sharded.contains(SWITCHED_DATABASE) != is_sharded
             || changes == changes_before + 1;
-        if before.closed().is_some() && is_commit {
+        if before.switch.is_some_and(|it| it.phase == SwitchPhase::Closed) && is_commit {
             self.modes.commits.push(sim::elapsed());
         } else if self.restores > 0 {
             self.modes.lost_at.get_or_insert(sim::elapsed());
