@@ -78,7 +78,7 @@ pub enum GroupError {
     )]
     TooManyPatterns,
     /// This learned pattern would take too much memory.
-    #[error("the keys of {0} take too much of one node's memory")]
+    #[error("with {0}, the group would take too much of one node's memory")]
     TooLarge(KeyPattern),
 }
 

@@ -5,7 +5,6 @@
 mod backoffs;
 mod clock;
 mod cluster;
-
 mod health;
 mod leader;
 mod member;

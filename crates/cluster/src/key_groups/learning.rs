@@ -15,6 +15,10 @@ const PROPOSAL_RATE_MIN: u64 = 20;
 /// A prefix belongs to a cache if it gets more than this many reads per second, and more than 1/[`CACHE_SHARE`] of all reads.
 const CACHE_RATE_MIN: u64 = 100;
 const CACHE_SHARE: u64 = 10;
+/// A queue reads its own keys up to this many times for each of its steps.
+const READS_PER_STEP: u64 = 3;
+/// A prefix in a group has turned out to be a cache if it gets this many times as many reads as other commands.
+const READS_PER_WRITE: u64 = 10;
 /// This many proposed names with the same [stem] are replaced by that stem.
 const NAMES_PER_STEM: usize = 8;
 /// A window takes no further samples when it has this many, which limits the work in a large cluster.
@@ -50,7 +54,7 @@ impl Window {
             items.into_iter().map(move |it| (it, weight))
         }
         if self.steps.len() + self.calls.len() < WINDOW_SAMPLES_MAX {
-            self.steps.extend(weighted(steps));
+            self.steps.extend(steps.into_iter().flat_map(weighted));
             self.calls.extend(weighted(calls));
             self.span_ms = age_ms;
         }
@@ -72,11 +76,36 @@ impl Window {
         self.call_rate(db, |it| pattern.matches(it.key.as_bytes()))
     }
 
-    /// Returns whether a pattern is a prefix that clients read like a cache. That also shows a cache which is still small.
-    pub(crate) fn is_cache(&self, db: u8, pattern: &KeyPattern) -> bool {
-        let reads = self.call_rate(db, |it| it.is_cache_read && pattern.matches(it.key.as_bytes()));
+    /// Returns whether a pattern is a prefix that gets many of the reads in its database, beyond the `usual` number per second.
+    fn has_many_reads(&self, db: u8, pattern: &KeyPattern, usual: u64) -> bool {
+        let reads = self
+            .call_rate(db, |it| it.is_cache_read && pattern.matches(it.key.as_bytes()))
+            .saturating_sub(usual);
         let all_reads = self.call_rate(db, |it| it.is_cache_read);
         pattern.is_prefix() && reads > CACHE_RATE_MIN && reads > all_reads / CACHE_SHARE
+    }
+
+    /// Returns whether clients read a proposal with `rate` steps per second like a cache. That also shows a cache which is still small.
+    pub(crate) fn is_cache(&self, db: u8, pattern: &KeyPattern, rate: u64) -> bool {
+        self.has_many_reads(db, pattern, 0) && {
+            let keys = self.steps.iter().flat_map(|(it, _)| &it.keys);
+            let stems = BTreeSet::from_iter(
+                keys.filter(|it| pattern.matches(it.as_bytes())).map(|it| stem(it)),
+            );
+            let own_reads = self.call_rate(db, |it| {
+                it.is_cache_read
+                    && pattern.matches(it.key.as_bytes())
+                    && stems.contains(&stem(&it.key))
+            });
+            self.has_many_reads(db, pattern, own_reads.min(rate.saturating_mul(READS_PER_STEP)))
+        }
+    }
+
+    /// Returns whether clients read a pattern of the group like a cache. Its steps are no longer sampled.
+    pub(crate) fn is_grouped_cache(&self, db: u8, pattern: &KeyPattern) -> bool {
+        let others =
+            self.call_rate(db, |it| !it.is_cache_read && pattern.matches(it.key.as_bytes()));
+        self.has_many_reads(db, pattern, others.saturating_mul(READS_PER_WRITE))
     }
 }
 
@@ -96,8 +125,9 @@ pub(crate) fn propose(
     let mut votes = BTreeMap::<String, Support>::new();
     for (step, weight) in steps() {
         let names = step.keys.iter().map(String::as_str);
+        // A shortened name may stand for many keys.
         let (hot, cold): (Vec<_>, Vec<_>) =
-            names.partition(|key| reaches(&keys[key], HOT_RATE_MIN));
+            names.partition(|key| !key.ends_with('*') && reaches(&keys[key], HOT_RATE_MIN));
         // Steps without hot keys do not wait for each other, and so scale with the nodes.
         if hot.len() < if step.is_queue_like { 1 } else { 2 } {
             continue;
@@ -171,7 +201,10 @@ mod tests {
                 let keys = step.split(' ').map(|key| key.replace('#', &id.to_string())).collect();
                 StepSample { db: 0, keys, is_queue_like }
             };
-            let steps = Sampled { count: 5 * rate, items: (0..100).map(sample).collect() };
+            let steps = [
+                Sampled::default(),
+                Sampled { count: 5 * rate, items: (0..100).map(sample).collect() },
+            ];
             window.add(GroupSamples { steps, ..GroupSamples::default() }, 5000);
         }
         window
@@ -207,6 +240,7 @@ mod tests {
         assert_eq!(proposed(&window(&["q:wait q:active q:#"], 15, true), ""), "");
         assert_eq!(proposed(&window(&["t:#:wait t:#:active"], 5000, true), ""), "");
         assert_eq!(proposed(&window(&["app:hits app:page:#"], 5000, false), ""), "");
+        assert_eq!(proposed(&window(&["session:* user:*"], 5000, true), ""), "");
     }
 
     #[test]
@@ -215,16 +249,39 @@ mod tests {
         assert_eq!(proposed(&window(&[&step], 200, true), ""), "queue:*");
     }
 
+    /// Returns the window of a queue with 200 steps per second, in which one key also gets `reads` and `writes` per second.
+    fn queue_with_calls(key: &str, reads: u64, writes: u64) -> Window {
+        let mut window = window(&["app:pending app:job:#"], 200, true);
+        for (rate, is_cache_read) in [(reads, true), (writes, false)] {
+            let items = vec![CallSample { db: 0, key: key.to_owned(), is_cache_read }];
+            window.add(
+                GroupSamples {
+                    calls: Sampled { count: 5 * rate, items },
+                    ..GroupSamples::default()
+                },
+                5000,
+            );
+        }
+        window
+    }
+
     #[test]
-    fn a_prefix_with_many_of_the_reads_is_a_cache() {
-        let read = |key: &str| CallSample { db: 0, key: key.to_owned(), is_cache_read: true };
-        let mut window = Window::default();
-        let items = [vec![read("page:1"); 19], vec![read("job:1")]].concat();
-        window.add(
-            GroupSamples { calls: Sampled { count: 50_000, items }, ..GroupSamples::default() },
-            5000,
+    fn a_prefix_is_a_cache_if_it_has_more_reads_than_its_jobs_explain() {
+        let is_cache = |key, reads| {
+            queue_with_calls(key, reads, 0).is_cache(0, &"app:*".parse().unwrap(), 200)
+        };
+        assert!(is_cache("app:page:1", 400) && is_cache("app:job:1", 2000));
+        assert!(
+            !is_cache("app:page:1", 50) && !is_cache("app:job:1", 400) && !is_cache("page:1", 2000)
         );
-        let is_cache = |text: &str| window.is_cache(0, &text.parse().unwrap());
-        assert!(is_cache("page:*") && !is_cache("job:*") && !is_cache("page:1"));
+    }
+
+    #[test]
+    fn a_grouped_prefix_is_a_cache_only_if_it_is_rarely_written() {
+        let is_cache = |writes| {
+            queue_with_calls("app:job:1", 2000, writes)
+                .is_grouped_cache(0, &"app:*".parse().unwrap())
+        };
+        assert!(is_cache(100) && !is_cache(400));
     }
 }

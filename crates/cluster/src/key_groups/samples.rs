@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 /// What a node has sampled since its previous heartbeat.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupSamples {
-    /// The steps that the node has coordinated.
-    pub steps: Sampled<StepSample>,
+    /// The steps that the node has coordinated. The second sample has those that are [like a queue's](StepSample::is_queue_like).
+    pub steps: [Sampled<StepSample>; 2],
     /// The commands that the node has run as an owner.
     pub calls: Sampled<CallSample>,
 }
@@ -40,13 +40,13 @@ pub struct StepSample {
 }
 
 /// A command on a key of a sharded database.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CallSample {
     /// The number of the database.
     pub db: u8,
     /// The [name](sampled_name) of the key.
     pub key: String,
-    /// Whether the command is GET or MGET.
+    /// Whether the command reads a string or a hash.
     pub is_cache_read: bool,
 }
 

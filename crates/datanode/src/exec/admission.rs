@@ -124,7 +124,7 @@ pub(super) fn admit<'n, T>(
     let (mut one, mut many);
     let guards = if let [slot] = *slots {
         one = node.slots.keyspace().lock(slot);
-        check_slot(node, call, &one).map_err(|it| counted(node, it))?;
+        check_slot(node, call, &one, true).map_err(|it| counted(node, it))?;
         std::slice::from_mut(&mut one)
     } else {
         many = lock_all(node, call, slots).map_err(|it| counted(node, it))?;
@@ -168,9 +168,14 @@ fn must_wait_for_reply_room(locked: &mut LockedSlots<'_, '_>, call: &Call<'_>) -
     call.keys().map(|key| context.undeclared_bytes(spec, key)).sum::<usize>() >= LARGE_REPLY_BYTES
 }
 
-/// Checks whether the command may use a locked slot now.
+/// Checks whether the command may use a locked slot now. If that slot `is_last`, the command holds all its other slots already.
 #[inline(always)]
-fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
+fn check_slot(
+    node: &Node,
+    call: &Call<'_>,
+    guard: &SlotLock<'_>,
+    is_last: bool,
+) -> Result<(), Refusal> {
     let slot = guard.slot();
     let is_write = call.spec.is_write();
     if node.slots.fence.rejects(slot, call.routed_by)
@@ -185,9 +190,11 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             _ => Err(stalled(Stall::Migration)),
         },
         Access::Run if !node.network.lease.covers(call.now) => Err(stalled(Stall::NoLease)),
-        // The placement is read under the slot's lock, which the close for a switch takes too. So the copy misses no write (R30).
+        // The placement is read under the locks of all slots, which the close for a switch takes too. So the copy misses no write (R30).
+        // The check may visit every key, so it runs only once.
         Access::Run
-            if !node.memory.commands.databases.is_open(call.db)
+            if is_last
+                && !node.memory.commands.databases.is_open(call.db)
                 && let Err(refusal) = check_placement(node, call) =>
         {
             Err(refusal)
@@ -306,7 +313,7 @@ fn lock_all<'n>(
     let mut first_stall = None;
     for &slot in slots {
         let guard = node.slots.keyspace().lock(slot);
-        match check_slot(node, call, &guard) {
+        match check_slot(node, call, &guard, slots.last() == Some(&slot)) {
             Ok(()) => guards.push(guard),
             // A later slot may have another owner, and then waiting would not help.
             Err(stall @ Refusal::NotRun(NotRun::Stalled(_))) => {

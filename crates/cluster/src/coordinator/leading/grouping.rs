@@ -1,4 +1,4 @@
-//! Changes [key groups](crate::key_groups) without an operator: adds the patterns that are learned, and removes those that have grown.
+//! Changes [key groups](crate::key_groups) without an operator: adds the patterns that are learned, and removes those that have grown or are caches.
 //!
 //! Nothing here is stored. A new NameNode learns again, and the measurement of a switch refuses a pattern that is still too large.
 
@@ -16,9 +16,13 @@ use crate::key_groups::{Group, GroupChange, GroupError, GroupSamples, KeyGroups,
 const WINDOW_MS: u64 = 5000;
 /// A pattern is added when this many windows in a row have proposed it. Keys that are hot only for a moment do not last that long.
 const WINDOWS_MIN: u32 = 3;
-/// The shortest time between two additions. It doubles with each failure, up to [`DOUBLINGS_MAX`] times.
+/// A learned prefix is spread when it was read like a cache in this many windows in a row.
+const CACHE_WINDOWS_MIN: u32 = 12;
+/// The pause after a change has succeeded.
+const CHANGE_PAUSE_MS: u64 = 250;
+/// The pause after an addition has failed is twice this. It doubles with each further failure, up to [`DOUBLINGS_MAX`] times.
 const ADDITION_PAUSE_MS: u64 = 10_000;
-/// The pause after a removal has failed. It doubles likewise, because each attempt copies the keys again.
+/// The pause for a removal that has failed. It doubles likewise, because each attempt copies the keys again.
 const REMOVAL_PAUSE_MS: u64 = 250;
 /// How long a pattern is refused at first. That doubles each further time.
 const REFUSAL_MS: u64 = 3_600_000;
@@ -41,10 +45,20 @@ pub(crate) struct GroupLearner {
     /// The proposals of the latest window, each with the number of windows in a row that have made it, and its rate.
     proposals: BTreeMap<DbPattern, (u32, u64)>,
     refusals: BTreeMap<DbPattern, Refusal>,
-    /// For each pattern of a group, its commands per second in the latest window, and when it last had any.
-    pub(crate) usage: BTreeMap<DbPattern, (u64, u64)>,
+    pub(crate) usage: BTreeMap<DbPattern, PatternUsage>,
     additions: Pacing,
     removals: Pacing,
+}
+
+/// How clients use a pattern of a group.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(crate) struct PatternUsage {
+    /// The commands per second in the latest window.
+    pub(crate) rate: u64,
+    /// When it last had a command.
+    used_ms: u64,
+    /// The number of windows in a row in which it was a learned prefix that was read like a cache.
+    cache_windows: u32,
 }
 
 #[derive(Debug, Clone, Copy, Hash)]
@@ -100,7 +114,14 @@ impl GroupLearner {
             return None;
         }
         let removals = groups.iter().filter(|_| now_ms >= self.removals.next_ms);
-        let removals = removals.filter_map(|(db, group)| removal(cluster, *db, group));
+        let removals = removals.filter_map(|(db, group)| {
+            let is_cache = |it: &&KeyPattern| {
+                cluster.policy().automatic_groups && self.has_become_cache(&(*db, (*it).clone()))
+            };
+            let pattern = oversized_pattern(cluster, *db, group)
+                .or_else(|| group.members.keys().find(is_cache))?;
+            Some(GroupChange { db: *db, removed: vec![pattern.clone()], ..GroupChange::default() })
+        });
         let may_add = now_ms >= self.additions.next_ms
             && leader.migrations.planned() == 0
             && delay_of_additions(cluster).is_none();
@@ -118,10 +139,15 @@ impl GroupLearner {
         let proposed = std::mem::take(&mut self.proposals);
         let used = std::mem::take(&mut self.usage);
         for &(db, ref group) in groups {
-            for key in group.members.keys().map(|it| (db, it.clone())) {
-                let rate = window.commands_per_second(db, &key.1);
-                let used_ms = used.get(&key).filter(|_| rate == 0).map_or(now_ms, |it| it.1);
-                self.usage.insert(key, (rate, used_ms));
+            for (pattern, origin) in &group.members {
+                let key = (db, pattern.clone());
+                let rate = window.commands_per_second(db, pattern);
+                let used_ms = used.get(&key).filter(|_| rate == 0).map_or(now_ms, |it| it.used_ms);
+                let is_cache =
+                    origin.learned_at_rate.is_some() && window.is_grouped_cache(db, pattern);
+                let cache_windows =
+                    if is_cache { used.get(&key).map_or(0, |it| it.cache_windows) + 1 } else { 0 };
+                self.usage.insert(key, PatternUsage { rate, used_ms, cache_windows });
             }
             if !cluster.policy().automatic_groups {
                 continue;
@@ -131,7 +157,7 @@ impl GroupLearner {
                 if group.members.keys().any(|it| it.covers(&pattern)) {
                     continue;
                 }
-                if window.is_cache(db, &pattern) {
+                if window.is_cache(db, &pattern, rate) {
                     self.refuse((db, pattern), RefusalReason::Cache, now_ms);
                     continue;
                 }
@@ -142,16 +168,16 @@ impl GroupLearner {
         }
     }
 
-    /// Returns whether a pattern must not be learned. A part of a prefix that is too broad may be, but not one of a prefix that was removed.
+    fn has_become_cache(&self, key: &DbPattern) -> bool {
+        self.usage.get(key).is_some_and(|it| it.cache_windows >= CACHE_WINDOWS_MIN)
+    }
+
+    /// Returns whether a pattern must not be learned. A part of a refused prefix may be, unless an operator has removed that prefix.
     fn is_refused(&self, db: u8, group: &Group, pattern: &KeyPattern, now_ms: u64) -> bool {
-        let refusals =
-            self.refusals.iter().filter(|((of, _), it)| *of == db && now_ms < it.until_ms);
-        let refusals =
-            refusals.map(|((_, refused), it)| (refused, it.reason == RefusalReason::Grown));
-        let mut all = refusals.chain(group.barred.iter().map(|it| (it, true)));
-        all.any(|(refused, was_removed)| {
-            pattern.covers(refused) || was_removed && refused.covers(pattern)
-        })
+        self.refusals
+            .iter()
+            .any(|((of, refused), it)| *of == db && now_ms < it.until_ms && pattern.covers(refused))
+            || group.barred.iter().any(|it| pattern.covers(it) || it.covers(pattern))
     }
 
     fn refuse(&mut self, key: DbPattern, reason: RefusalReason, now_ms: u64) {
@@ -171,9 +197,9 @@ impl GroupLearner {
         });
         let mut lasting = Vec::from_iter(lasting.map(|((_, pattern), (_, rate))| (*rate, pattern)));
         lasting.sort_unstable_by(|a, b| b.cmp(a));
-        let mut unused = self.usage.iter().filter(|((of, pattern), (_, used_ms))| {
+        let mut unused = self.usage.iter().filter(|((of, pattern), usage)| {
             *of == db
-                && now_ms >= used_ms + UNUSED_MS
+                && now_ms >= usage.used_ms + UNUSED_MS
                 && group.members.get(pattern).is_some_and(|it| it.learned_at_rate.is_some())
         });
         let mut change = GroupChange { db, ..GroupChange::default() };
@@ -202,10 +228,14 @@ impl GroupLearner {
                 return self.refuse((change.db, pattern.clone()), RefusalReason::TooLarge, now_ms);
             }
             None if is_removal => {
-                change
-                    .removed
-                    .into_iter()
-                    .for_each(|it| self.refuse((change.db, it), RefusalReason::Grown, now_ms));
+                for key in change.removed.into_iter().map(|it| (change.db, it)) {
+                    let reason = if self.has_become_cache(&key) {
+                        RefusalReason::Cache
+                    } else {
+                        RefusalReason::Grown
+                    };
+                    self.refuse(key, reason, now_ms);
+                }
             }
             Some(_) | None => {}
         }
@@ -214,7 +244,8 @@ impl GroupLearner {
             false => (&mut self.additions, ADDITION_PAUSE_MS),
         };
         let failures = if error.is_some() { (pacing.failures + 1).min(DOUBLINGS_MAX) } else { 0 };
-        *pacing = Pacing { next_ms: now_ms + (pause_ms << failures), failures, error };
+        let pause_ms = if failures == 0 { CHANGE_PAUSE_MS } else { pause_ms << failures };
+        *pacing = Pacing { next_ms: now_ms + pause_ms, failures, error };
     }
 
     /// Returns why the latest attempt to spread a group has failed, if it has.
@@ -232,7 +263,7 @@ impl GroupLearner {
             |((db, pattern), it)| {
                 let reason = match it.reason {
                     RefusalReason::Cache => "clients read it like a cache",
-                    RefusalReason::TooLarge => "its keys take too much of one node's memory",
+                    RefusalReason::TooLarge => "the group would take too much of one node's memory",
                     RefusalReason::Grown => {
                         "it had grown too large for one node, and was spread again"
                     }
@@ -276,8 +307,8 @@ fn delay_of_additions(cluster: &Cluster) -> Option<String> {
     Some(format!("a backup reads {id}, or a cluster client has scanned it within the last hour"))
 }
 
-/// Returns the change that spreads the largest learned pattern of a group, if the group has grown too large for one of its nodes.
-fn removal(cluster: &Cluster, db: u8, group: &Group) -> Option<GroupChange> {
+/// Returns the largest learned pattern of a group, if the group has grown too large for one of its nodes.
+fn oversized_pattern<'g>(cluster: &Cluster, db: u8, group: &'g Group) -> Option<&'g KeyPattern> {
     let mut loads =
         cluster.group_loads(db).map(|(_, it)| it).filter(|it| it.changes == group.changes);
     let load = loads.find(|it| it.bytes() > it.bytes_max())?;
@@ -288,8 +319,8 @@ fn removal(cluster: &Cluster, db: u8, group: &Group) -> Option<GroupChange> {
         sizes.remove(index);
     }
     let is_worthwhile = |bytes| bytes > load.bytes() / WORTHWHILE_SHARE;
-    let (_, (pattern, _)) = sizes
+    let largest = sizes
         .into_iter()
-        .find(|(size, (_, it))| it.learned_at_rate.is_some() && is_worthwhile(size.bytes))?;
-    Some(GroupChange { db, removed: vec![pattern.clone()], ..GroupChange::default() })
+        .find(|(size, (_, it))| it.learned_at_rate.is_some() && is_worthwhile(size.bytes));
+    largest.map(|(_, (pattern, _))| pattern)
 }

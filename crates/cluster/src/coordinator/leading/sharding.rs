@@ -102,9 +102,12 @@ pub(crate) fn begin_regroup(
     Ok(Some(PendingSwitch::begin(cluster, now_ms, request, switch, Some((change, next)))))
 }
 
-/// Ends a switch that the NameNode has begun by itself, so that an administrator need not wait for it.
+/// Ends an addition that the NameNode has begun by itself, so that an administrator need not wait for it. A removal may be urgent.
 pub(crate) fn yield_to_administrator(cluster: &mut Cluster, current: &mut Option<PendingSwitch>) {
-    if current.take_if(|it| it.request.is_none()).is_some() {
+    let adds = |it: &PendingSwitch| {
+        it.regroup.as_ref().is_some_and(|(change, _)| !change.added.is_empty())
+    };
+    if current.take_if(|it| it.request.is_none() && adds(it)).is_some() {
         end_switch(cluster);
     }
 }

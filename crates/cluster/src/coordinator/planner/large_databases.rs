@@ -23,12 +23,15 @@ struct DatabaseCopy<'a> {
     node: &'a NodeId,
 }
 
-/// Returns the slots of the large databases, with their bytes.
+/// Returns the slots of the large databases, with their bytes. A key group counts like an unsharded database.
 pub(super) fn large_databases(cluster: &Cluster) -> impl Iterator<Item = (Slot, u64)> {
     let sharded = cluster.settings.sharded_databases();
-    let slots = (0..DATABASES).filter(move |&db| !sharded.contains(db));
-    slots.filter_map(Slot::of_database).filter_map(|slot| {
-        let bytes = cluster.observed.database_sizes.get(slot)?;
+    (0..DATABASES).filter_map(move |db| {
+        let slot = Slot::of_database(db)?;
+        let bytes = match sharded.contains(db) {
+            true => cluster.group_loads(db).map(|(_, it)| it.bytes()).max()?,
+            false => cluster.observed.database_sizes.get(slot)?,
+        };
         (bytes >= LARGE_BYTES_MIN).then_some((slot, bytes.min(BYTES_MAX)))
     })
 }

@@ -23,7 +23,10 @@ pub(super) fn describe_groups(snapshot: &Snapshot<'_>, status: &mut Status) {
                 age_s: cluster.unix_seconds(learner.now_ms).saturating_sub(origin.since_s),
                 node: node.cloned(),
                 size: loads().next().and_then(|(_, it)| it.patterns.get(index).copied()),
-                commands_per_second: learner.usage.get(&(db, pattern.clone())).map_or(0, |it| it.0),
+                commands_per_second: learner
+                    .usage
+                    .get(&(db, pattern.clone()))
+                    .map_or(0, |it| it.rate),
             });
         }
         let members = |is_learned| {

@@ -15,7 +15,7 @@
 //! > DUMPSLOT greeting WAIT
 //! OK
 //! > DUMPSLOT greeting 7
-//! (error) TRYAGAIN The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. Begin again with cursor 0
+//! (error) TRYAGAIN The dump has ended: its slot has migrated, was flushed or has changed too much, a key group has changed, or another dump has begun. Begin again with cursor 0
 
 use annulet_store::DumpError;
 
@@ -45,7 +45,7 @@ pub(crate) const SPEC: Spec = Spec {
 const MAXMEMORY_SHARE: u64 = 8;
 const DUMP_LIMIT_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
-const ABORTED: &str = "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
+const ABORTED: &str = "The dump has ended: its slot has migrated, was flushed or has changed too much, a key group has changed, or another dump has begun. \
                        Begin again with cursor 0";
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -62,11 +62,13 @@ pub(super) const ANNULET: &[MetricRow] = &[
     MetricRow::gauge("annulet_write_loss_version", |it| {
         it.node.durability.replication.loss_version()
     }),
-    MetricRow::gauge("annulet_group_bytes", |it| it.node.stats.group_loads.lock().iter().map(GroupLoad::bytes).sum())
-        .exported("annulet_group_bytes", "Memory of the key groups that the node owns or replicates"),
+    MetricRow::gauge("annulet_group_bytes", |it| {
+        it.node.stats.group_loads.lock().iter().map(GroupLoad::bytes).sum()
+    })
+    .exported("annulet_group_bytes", "Memory of the key groups that the node owns or replicates"),
     MetricRow::gauge("annulet_group_changes", |it| KeyGroups::of(it.node.topology.view().settings()).changes())
         .exported("annulet_group_changes", "Changes of key groups since the cluster began"),
-MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
+    MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
     MetricRow::gauge("annulet_unsharded_evicted_keys", |it| evicted_keys(it, DbKind::Unsharded)),
     MetricRow::gauge("annulet_sharded_keys", |it| {
         let sharded = it.node.memory.commands.databases.sharded();

@@ -37,7 +37,6 @@ pub(super) async fn slots_to_flush(
             && !is_owned(slot)
     };
     let moved: SlotSet = Slot::all().filter(has_left).collect();
-
     let is_flushed = |db: &Db| *db == flush.db || flush.spec.flags.contains(Flags::ALL_DATABASES);
     for db in (0..DATABASES)
         .filter_map(Db::new)

@@ -12,7 +12,7 @@ use annulet_ring::has_hash_tag;
 use annulet_store::Db;
 use parking_lot::Mutex;
 
-/// The most steps and commands in one heartbeat.
+/// The most steps of each kind, and the number of commands, in one heartbeat.
 const STEPS_MAX: usize = 12;
 const CALLS_MAX: usize = 6;
 /// The most keys in the sample of one step.
@@ -21,21 +21,29 @@ pub(crate) const STEP_KEYS_MAX: usize = 48;
 /// The samples since the latest heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct GroupSampler {
-    steps: Mutex<Sampled<StepSample>>,
+    /// Indexed by [`StepSample::is_queue_like`], so that many other transactions do not hide a queue.
+    steps: [Mutex<Sampled<StepSample>>; 2],
     calls: Mutex<Sampled<CallSample>>,
 }
 
 impl GroupSampler {
-    /// Offers a command that stands for `calls` commands.
+    /// Offers a command that stands for `calls` commands. Each place of the sample is drawn by itself, because the weights differ.
     pub(crate) fn add_call(&self, spec: &Spec, db: Db, key: &[u8], calls: u64) {
-        if !db.is_unsharded() {
-            offer(&self.calls, CALLS_MAX, calls, || CallSample {
+        let Some(mut sample) = self.calls.try_lock().filter(|_| calls > 0 && !db.is_unsharded())
+        else {
+            return;
+        };
+        sample.count += calls;
+        let count = sample.count;
+        sample.items.resize_with(CALLS_MAX, CallSample::default);
+        for item in sample.items.iter_mut().filter(|_| random::u64() % count < calls) {
+            *item = CallSample {
                 db: db.number(),
                 // No pattern matches a key with a hash tag, which its shortened name may have lost.
                 key: if has_hash_tag(key) { String::new() } else { sampled_name(key) },
-                is_cache_read: spec.group == Group::String
-                    && spec.flags.contains(Flags::PLAIN_CACHE.and(Flags::READ)),
-            });
+                is_cache_read: matches!(spec.group, Group::String | Group::Hash)
+                    && !spec.is_write(),
+            };
         }
     }
 
@@ -53,43 +61,44 @@ impl GroupSampler {
             true => visit_requests(args, |args| resolve(args).is_ok_and(&mut classify)),
             false => _ = classify(spec),
         }
-        if is_cache || db.is_unsharded() {
+        let visit = |each: &mut dyn FnMut(&[u8])| {
+            visit_keys(&CommandTable, spec, args, |key, _, _| each(key));
+            touched.iter().for_each(|key| each(key));
+        };
+        let mut is_ignored = is_cache || db.is_unsharded();
+        visit(&mut |key| is_ignored = is_ignored || has_hash_tag(key));
+        let Some(mut sample) =
+            self.steps[usize::from(is_queue_like)].try_lock().filter(|_| !is_ignored)
+        else {
             return;
-        }
-        offer(&self.steps, STEPS_MAX, 1, || {
+        };
+        // Reservoir sampling.
+        sample.count += 1;
+        let index = if sample.items.len() < STEPS_MAX {
+            sample.items.len()
+        } else {
+            (random::u64() % sample.count) as usize
+        };
+        if index < STEPS_MAX {
             let mut keys = BTreeSet::new();
-            let mut has_tag = false;
-            let mut add = |key: &[u8]| {
-                has_tag |= has_hash_tag(key);
+            visit(&mut |key| {
                 keys.extend(
                     (keys.len() < STEP_KEYS_MAX && !key.is_empty()).then(|| sampled_name(key)),
-                );
-            };
-            visit_keys(&CommandTable, spec, args, |key, _, _| add(key));
-            touched.iter().for_each(|key| add(key));
-            StepSample {
-                db: db.number(),
-                keys: keys.into_iter().filter(|_| !has_tag).collect(),
-                is_queue_like,
+                )
+            });
+            let step = StepSample { db: db.number(), keys: Vec::from_iter(keys), is_queue_like };
+            match sample.items.get_mut(index) {
+                Some(item) => *item = step,
+                None => sample.items.push(step),
             }
-        });
+        }
     }
 
     /// Returns the samples, if there are any, and begins anew.
     pub(crate) fn take(&self) -> Option<Box<GroupSamples>> {
-        let steps = std::mem::take(&mut *self.steps.lock());
+        let steps = self.steps.each_ref().map(|it| std::mem::take(&mut *it.lock()));
         let calls = std::mem::take(&mut *self.calls.lock());
-        (steps.count + calls.count > 0).then(|| Box::new(GroupSamples { steps, calls }))
-    }
-}
-
-/// Keeps an event with a probability that is proportional to its `weight` (Chao's reservoir sampling).
-fn offer<T>(sample: &Mutex<Sampled<T>>, capacity: usize, weight: u64, event: impl FnOnce() -> T) {
-    let Some(mut sample) = sample.try_lock().filter(|_| weight > 0) else { return };
-    sample.count += weight;
-    if sample.items.len() < capacity {
-        sample.items.push(event());
-    } else if random::u64() % sample.count < weight * capacity as u64 {
-        sample.items[random::u64() as usize % capacity] = event();
+        (steps[0].count + steps[1].count + calls.count > 0)
+            .then(|| Box::new(GroupSamples { steps, calls }))
     }
 }

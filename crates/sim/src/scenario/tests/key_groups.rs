@@ -454,6 +454,21 @@ fn a_pattern_that_an_operator_has_removed_is_not_learned_again() {
 }
 
 #[test]
+fn a_learned_prefix_that_is_then_read_like_a_cache_is_spread_again() {
+    let (mut client, _) = learn_queue(cluster::with());
+    let began = now();
+    while !patterns("groups").is_empty() {
+        client.call_all((0..200).map(|it| format!("HGET q:{} data", it + 1)));
+        run_for(Duration::from_millis(500));
+        assert!(now() - began < Duration::from_secs(80));
+    }
+    assert!(now() - began > Duration::from_secs(50));
+    wait_until("it is refused", || {
+        cluster::status()["refused_patterns"].to_string().contains("like a cache")
+    });
+}
+
+#[test]
 fn a_group_that_grows_while_a_node_is_silent_is_spread_when_that_node_is_back() {
     let (_, mut jobs) = learn_queue(cluster::with().setting("maxmemory", "8mb"));
     cluster::config_set("cluster-node-timeout", "30000");
