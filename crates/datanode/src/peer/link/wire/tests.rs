@@ -159,7 +159,7 @@ fn forwarded_commands_are_decoded_only_when_their_frame_is_complete() {
 #[test]
 fn a_frame_with_a_wrong_field_is_refused() {
     // The name, the RESP version, the database, the number of commands and the length of the requests.
-    for offset in [2, 3, 4, 6, 12] {
+    for offset in [2, 3, 4, 7, 13] {
         let (_, mut bytes) = forward_request();
         bytes[offset] = 0xff;
         assert_eq!(ForwardRequest::decode(&bytes), Decoded::Malformed, "{offset}");
