@@ -425,7 +425,10 @@ impl Coordinator {
         let Some(ProbedStatus { request, problem }) = probed else { return };
         let mut reasons = self.unsettled_reasons();
         reasons.extend(problem);
-        self.answer(request, AdminReply::Status(status::status_with(&self.snapshot(), reasons)));
+        self.answer(
+            request,
+            AdminReply::Status(Box::new(status::status_with(&self.snapshot(), reasons))),
+        );
     }
 
     fn answer(&mut self, request: RequestId, answer: AdminReply) {

@@ -86,7 +86,12 @@ impl KeyGroups {
     /// Reads the groups from the settings of a cluster.
     pub fn of(settings: &Settings) -> Self {
         let stored = settings.get(KEY_GROUPS).and_then(|text| serde_json::from_str(text).ok());
-        stored.filter(|it: &Self| it.0.keys().all(|db| *db < DATABASES)).unwrap_or_default()
+        let is_valid = |(db, group): (&u8, &Group)| {
+            *db < DATABASES
+                && group.members.len().max(group.next.as_ref().map_or(0, Vec::len))
+                    <= GROUP_PATTERNS_MAX
+        };
+        stored.filter(|it: &Self| it.0.iter().all(is_valid)).unwrap_or_default()
     }
 
     /// Returns the number of committed changes of all groups.

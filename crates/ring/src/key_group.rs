@@ -51,6 +51,7 @@ impl KeyPattern {
     }
 
     /// Returns whether a key has this prefix or name. A key with a hash tag matches no pattern.
+    #[inline(never)]
     pub fn matches(&self, key: &[u8]) -> bool {
         let fits = if self.is_prefix() { key.starts_with(self.text()) } else { key == self.text() };
         fits && !has_hash_tag(key)
@@ -106,24 +107,30 @@ pub struct KeyGroup {
     patterns: Box<[KeyPattern]>,
     /// The first position at which the patterns differ, or at which one of them ends.
     branch: usize,
-    /// Which bytes the patterns have at that position.
-    branch_bytes: [bool; 256],
+    /// For each byte, one bit for each pattern that has this byte at that position.
+    candidates: [u64; 256],
     /// For each pattern, a position near its end and its byte there. Most prefixes end in a colon, which tells nothing.
     probes: Box<[(u8, u8)]>,
 }
 
 impl KeyGroup {
     /// Prepares some patterns.
+    ///
+    /// # Panics
+    /// When there are more than [`GROUP_PATTERNS_MAX`].
     pub fn new(patterns: &[KeyPattern]) -> Self {
         let texts = || patterns.iter().map(KeyPattern::text);
         let first = texts().next().unwrap_or_default();
         let shared = |text: &[u8]| text.iter().zip(first).take_while(|(a, b)| a == b).count();
         let probe = |text: &[u8]| text.len().saturating_sub(2);
         let branch = texts().map(|text| shared(text).min(probe(text))).min().unwrap_or(0);
-        let mut branch_bytes = [false; 256];
-        texts().for_each(|text| branch_bytes[usize::from(text[branch])] = true);
+        assert!(patterns.len() <= GROUP_PATTERNS_MAX);
+        let mut candidates = [0; 256];
+        texts()
+            .enumerate()
+            .for_each(|(index, text)| candidates[usize::from(text[branch])] |= 1 << index);
         let probes = texts().map(|text| (probe(text) as u8, text[probe(text)])).collect();
-        Self { patterns: patterns.into(), branch, branch_bytes, probes }
+        Self { patterns: patterns.into(), branch, candidates, probes }
     }
 
     /// Returns the patterns.
@@ -134,16 +141,22 @@ impl KeyGroup {
     /// Returns whether a key is in the group.
     #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
-        key.get(self.branch).is_some_and(|byte| self.branch_bytes[usize::from(*byte)])
-            && self.position(key).is_some()
+        self.position(key).is_some()
     }
 
     /// Returns the index of the first pattern that a key matches.
-    #[inline(never)]
+    #[inline]
     pub fn position(&self, key: &[u8]) -> Option<usize> {
-        self.probes.iter().zip(&self.patterns).position(|((at, byte), pattern)| {
-            key.get(usize::from(*at)) == Some(byte) && pattern.matches(key)
-        })
+        let mut candidates = self.candidates[usize::from(*key.get(self.branch)?)];
+        while candidates != 0 {
+            let index = candidates.trailing_zeros() as usize;
+            let (at, byte) = self.probes[index];
+            if key.get(usize::from(at)) == Some(&byte) && self.patterns[index].matches(key) {
+                return Some(index);
+            }
+            candidates &= candidates - 1;
+        }
+        None
     }
 }
 

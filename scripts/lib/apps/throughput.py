@@ -13,7 +13,7 @@ from .cache import CacheLoad
 from .deployments import CACHE_TTL_S, NODES, database_owners
 
 PROGRAMS = {"bullmq": "bullmq_speed.mjs", "celery": "celery_speed.py", "rq": "rq_speed.py", "sidekiq": "sidekiq_speed.rb"}
-ROUNDS = 5
+ROUNDS = 3
 TIMEOUT_S = 180
 MAXMEMORY = 256 << 20
 # The queue runs for this long before its rate with a group is measured.

@@ -80,7 +80,7 @@ fn render(status: &Status, style: Style) -> String {
             .right("MEMORY", |it| measured(it, |it| size(it.bytes)))
             .right("COMMANDS/S", |it| it.commands_per_second)
             .right("AGE", |it| describe_age(it.age_s))
-            .left("ORIGIN", |it| origin(it))
+            .left("ORIGIN", origin)
             .render(style),
     }];
     let unsharded = status.databases.iter().filter(|it| it.load.keys > 0);

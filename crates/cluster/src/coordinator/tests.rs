@@ -360,7 +360,7 @@ impl TestCluster {
         self.step(Event::Status { request });
         self.answer_probes();
         match self.answers.remove(&request) {
-            Some(AdminReply::Status(status)) => status,
+            Some(AdminReply::Status(status)) => *status,
             other => panic!("no answer to the status: {other:?}"),
         }
     }

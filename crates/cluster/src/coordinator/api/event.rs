@@ -198,5 +198,5 @@ pub enum AdminReply {
     /// What moves, or would move, or the reason why nothing does.
     Rebalance(Result<RebalancePlan, AdminError>),
     /// Whether the cluster is settled.
-    Status(Status),
+    Status(Box<Status>),
 }

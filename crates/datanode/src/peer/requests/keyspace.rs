@@ -131,7 +131,6 @@ impl PeerRequest for CountDatabases {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ApplyCopy {
     pub(crate) attempt: u64,
-
     /// Encoded effects on keys of the receiving node.
     #[serde(with = "serde_bytes")]
     pub(crate) effects: Vec<u8>,

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use annulet_cluster::key_groups::{CallSample, GroupSamples, Sampled, StepSample, sampled_name};
 use annulet_commands::{CommandTable, Flags, Group, Spec, resolve, visit_keys, visit_requests};
-use annulet_net::random;
+
 use annulet_resp::Args;
 use annulet_ring::has_hash_tag;
 use annulet_store::Db;
+use fastrand::Rng;
 use parking_lot::Mutex;
 
 /// The most steps of each kind, and the number of commands, in one heartbeat.
@@ -22,21 +23,32 @@ pub(crate) const STEP_KEYS_MAX: usize = 48;
 #[derive(Debug, Default)]
 pub(crate) struct GroupSampler {
     /// Indexed by [`StepSample::is_queue_like`], so that many other transactions do not hide a queue.
-    steps: [Mutex<Sampled<StepSample>>; 2],
-    calls: Mutex<Sampled<CallSample>>,
+    steps: [Mutex<Sampling<StepSample>>; 2],
+    calls: Mutex<Sampling<CallSample>>,
+}
+
+/// A sample, and the generator that draws it.
+#[derive(Debug)]
+struct Sampling<T>(Sampled<T>, Rng);
+
+impl<T> Default for Sampling<T> {
+    fn default() -> Self {
+        Self(Sampled::default(), Rng::with_seed(0))
+    }
 }
 
 impl GroupSampler {
     /// Offers a command that stands for `calls` commands. Each place of the sample is drawn by itself, because the weights differ.
     pub(crate) fn add_call(&self, spec: &Spec, db: Db, key: &[u8], calls: u64) {
-        let Some(mut sample) = self.calls.try_lock().filter(|_| calls > 0 && !db.is_unsharded())
+        let Some(mut sampling) = self.calls.try_lock().filter(|_| calls > 0 && !db.is_unsharded())
         else {
             return;
         };
+        let Sampling(sample, random) = &mut *sampling;
         sample.count += calls;
         let count = sample.count;
         sample.items.resize_with(CALLS_MAX, CallSample::default);
-        for item in sample.items.iter_mut().filter(|_| random::u64() % count < calls) {
+        for item in sample.items.iter_mut().filter(|_| random.u64(..count) < calls) {
             *item = CallSample {
                 db: db.number(),
                 // No pattern matches a key with a hash tag, which its shortened name may have lost.
@@ -67,17 +79,18 @@ impl GroupSampler {
         };
         let mut is_ignored = is_cache || db.is_unsharded();
         visit(&mut |key| is_ignored = is_ignored || has_hash_tag(key));
-        let Some(mut sample) =
+        let Some(mut sampling) =
             self.steps[usize::from(is_queue_like)].try_lock().filter(|_| !is_ignored)
         else {
             return;
         };
         // Reservoir sampling.
+        let Sampling(sample, random) = &mut *sampling;
         sample.count += 1;
         let index = if sample.items.len() < STEPS_MAX {
             sample.items.len()
         } else {
-            (random::u64() % sample.count) as usize
+            random.u64(..sample.count) as usize
         };
         if index < STEPS_MAX {
             let mut keys = BTreeSet::new();
@@ -96,8 +109,8 @@ impl GroupSampler {
 
     /// Returns the samples, if there are any, and begins anew.
     pub(crate) fn take(&self) -> Option<Box<GroupSamples>> {
-        let steps = self.steps.each_ref().map(|it| std::mem::take(&mut *it.lock()));
-        let calls = std::mem::take(&mut *self.calls.lock());
+        let steps = self.steps.each_ref().map(|it| std::mem::take(&mut it.lock().0));
+        let calls = std::mem::take(&mut self.calls.lock().0);
         (steps[0].count + steps[1].count + calls.count > 0)
             .then(|| Box::new(GroupSamples { steps, calls }))
     }
