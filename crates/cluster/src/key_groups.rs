@@ -1,7 +1,7 @@
 //! Key groups: the keys of a sharded database that lie together in the database's own slot (R43, docs/decisions/0109).
 //!
 //! The patterns of all groups are one setting of the cluster. A [switch](crate::sharding) changes them, and copies only the keys whose
-//! slot changes. An operator asks for such a change, or the NameNode [learns](learning) it from [samples](GroupSamples).
+//! slot changes. An operator asks for such a change, or the NameNode learns it from [samples](GroupSamples).
 
 pub(crate) mod learning;
 mod samples;

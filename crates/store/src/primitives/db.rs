@@ -33,7 +33,7 @@ const UNKNOWN_GROUP: u64 = u32::MAX as u64;
 /// so all slots of one request are computed by the same patterns. They are no part of its identity: comparisons use only the
 /// [code](Self::code), and a database that comes from an entry or an effect may have no patterns.
 ///
-/// The lowest byte is the code, the next one the generation, and the upper half is 0 or one more than an index of [`GROUPS`].
+/// The lowest byte is the code, the next one the generation, and the upper half is 0 or one more than an index of `GROUPS`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Db(u64);
 

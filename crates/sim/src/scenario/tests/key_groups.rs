@@ -363,7 +363,8 @@ fn clients_see_each_key_once_while_it_has_a_copy_and_a_scan_across_the_commit_mi
 fn blocked_clients_follow_their_keys() {
     let [_, _] = cluster::start();
     let [home, other] = by_role();
-    let (job, outside) = (&job_on(other), &other.key());
+    let job = &job_on(other);
+    let outside = &other.key();
     for change in [ADD, REMOVE] {
         let mut blocked = [home, other, other].map(Node::connect);
         blocked[0].send(["BLPOP", job, "0"]);
@@ -430,7 +431,8 @@ fn enqueue(client: &mut Connection, id: &mut usize, bytes: usize) {
 /// Starts a cluster that learns, and adds jobs until their prefix is grouped. Returns the client and the number of jobs.
 fn learn_queue(options: cluster::ClusterBuilder) -> (Connection, usize) {
     let [a, _, _] = options.namenode_setting("automatic_groups", "true").start();
-    let (mut client, mut jobs) = (a.connect(), 0);
+    let mut client = a.connect();
+    let mut jobs = 0;
     while patterns("groups").is_empty() {
         (0..20).for_each(|_| enqueue(&mut client, &mut jobs, 1));
         client.multi(["SET page:home v", "EXPIRE page:news 9", "GET page:about"]);
