@@ -87,7 +87,7 @@ impl CacheAnalysis {
 
     /// Counts a timed command on a key. The sample is dropped if another thread holds the lock.
     pub(crate) fn sample_command(&self, db: Db, key: &[u8], Timing { nanos, weight }: Timing) {
-        let micros = (nanos as f64 / 1000.0).max(COMMAND_MICROS_MIN);
+        let micros = (nanos as f64 / 1000.0 / weight.max(1) as f64).max(COMMAND_MICROS_MIN);
         if let Some(mut commands) = self.commands.try_lock() {
             let command = Observation::Command { micros: micros as f32 };
             commands.0.offer(micros * weight as f64, |weight| key_sample(db, key, weight, command));
