@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use annulet_cluster::key_groups::{CallSample, GroupSamples, Sampled, StepSample, sampled_name};
 use annulet_commands::{CommandTable, Flags, Group, Spec, resolve, visit_keys, visit_requests};
-
 use annulet_resp::Args;
 use annulet_ring::has_hash_tag;
 use annulet_store::Db;
@@ -107,10 +106,13 @@ impl GroupSampler {
         }
     }
 
-    /// Returns the samples, if there are any, and begins anew.
+    /// Returns the samples, if there are any, and begins anew. A sample that is locked stays for the next heartbeat, which must not wait.
     pub(crate) fn take(&self) -> Option<Box<GroupSamples>> {
-        let steps = self.steps.each_ref().map(|it| std::mem::take(&mut it.lock().0));
-        let calls = std::mem::take(&mut self.calls.lock().0);
+        fn take<T>(sampling: &Mutex<Sampling<T>>) -> Sampled<T> {
+            sampling.try_lock().map(|mut it| std::mem::take(&mut it.0)).unwrap_or_default()
+        }
+        let steps = self.steps.each_ref().map(take);
+        let calls = take(&self.calls);
         (steps[0].count + steps[1].count + calls.count > 0)
             .then(|| Box::new(GroupSamples { steps, calls }))
     }
