@@ -116,7 +116,9 @@ impl GroupLearner {
         let removals = groups.iter().filter(|_| now_ms >= self.removals.next_ms);
         let removals = removals.filter_map(|(db, group)| {
             let is_cache = |it: &&KeyPattern| {
-                cluster.policy().automatic_groups && self.has_become_cache(&(*db, (*it).clone()))
+                self.has_become_cache(&(*db, (*it).clone()))
+                    && cluster.policy().automatic_groups
+                    && delay_of_additions(cluster).is_none()
             };
             let pattern = oversized_pattern(cluster, *db, group)
                 .or_else(|| group.members.keys().find(is_cache))?;
@@ -301,7 +303,7 @@ impl GroupLearner {
     }
 }
 
-/// Returns why no pattern is added now, if a client could notice the change.
+/// Returns why no pattern is added now, and no cache is spread, if a client could notice the change.
 fn delay_of_additions(cluster: &Cluster) -> Option<String> {
     let (id, _) = cluster.members.iter().find(|(_, it)| it.load.is_scanned)?;
     Some(format!("a backup reads {id}, or a cluster client has scanned it within the last hour"))
