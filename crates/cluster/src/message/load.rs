@@ -122,9 +122,9 @@ pub struct Load {
     /// The requests that the node has sampled since its previous heartbeat. The NameNode takes them out, so `NODES` shows none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_samples: Option<Box<GroupSamples>>,
-    /// Whether a backup reads the node, or a cluster client may be scanning the nodes one by one. A new group would disturb both.
+    /// Whether a backup reads the node. A change of a key group would make it begin again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_scanned: bool,
+    pub is_backed_up: bool,
     /// The databases of which the node serves keys in the other mode, and does not delete them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hidden_databases: Vec<u8>,

@@ -146,6 +146,13 @@ impl PartialResult {
         })
     }
 
+    /// Removes the items that fail a test.
+    pub fn retain(&mut self, test: impl Fn(&[u8]) -> bool) {
+        let mut kept = Self::new();
+        self.items().filter(|item| test(item)).for_each(|item| kept.push(item));
+        (self.items, self.items_len) = (kept.items, kept.items_len);
+    }
+
     /// Adds the result of another part of the cluster.
     pub fn merge(&mut self, other: &Self) {
         self.count = self.count.saturating_add(other.count);

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::key_groups::KeyGroups;
+use annulet_cluster::settings::Settings;
 use annulet_cluster::sharding::{NodeCapacity, Sharding, SwitchPhase};
 use annulet_net::process;
 use annulet_ring::{DATABASES, Slot};
@@ -43,8 +44,7 @@ pub(crate) fn placement(sharding: Sharding, groups: &KeyGroups) -> Placement {
 
 impl Memory {
     /// Puts the modes and the groups of a configuration into effect. Each slot follows them from its next lock on.
-    pub(crate) fn set_placement(&self, sharding: Sharding, groups: &KeyGroups) {
-        let placement = placement(sharding, groups);
+    pub(crate) fn set_placement(&self, placement: Placement) {
         self.slots.keyspace().set_placement(&placement);
         self.commands.databases.set(placement);
     }
@@ -87,6 +87,17 @@ impl Memory {
             }
         }
         bytes
+    }
+
+    /// Raises the limit for the hidden keys among those that were loaded from the disk, until they are deleted.
+    pub(crate) fn allow_for_loaded_keys(&self, settings: &Settings) {
+        let max = self.configured_max();
+        // Only a walk over all keys could measure those that a group hides. So a node above its limit keeps all keys until its sweep.
+        let may_have_hidden =
+            (1..self.counted_bytes()).contains(&max) && !KeyGroups::of(settings).0.is_empty();
+        let excess = self.counted_bytes().saturating_sub(policy::SPILL.of(max));
+        let hidden = self.hidden_bytes(Sharding::of(settings));
+        self.allow_for_hidden_keys(if may_have_hidden { hidden.max(excess) } else { hidden });
     }
 
     /// Raises the limit for hidden keys of this many `bytes`, and for nothing else. With 0, the limit returns to `maxmemory`.

@@ -16,11 +16,11 @@ use annulet_cluster::slot::{
 use annulet_cluster::view::{View, ViewUpdateError};
 use annulet_net::clock;
 use annulet_ring::{Epoch, NodeRef, Slot};
-use annulet_store::DetachedEntries;
-use annulet_store::Keyspace;
+use annulet_store::{DbKind, DetachedEntries, Keyspace};
 
 use super::{settings, stale_replicas};
 use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
+use crate::memory::mode_switch::placement;
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
 use crate::state::slots::{SlotLock, ownership_of};
@@ -276,7 +276,8 @@ pub(crate) fn configure(
     apply_policy(node, &view);
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
-    let has_moved_keys = apply_placement(node, &before, &view);
+    let is_first = node.settings.start_version.get().is_none();
+    let has_moved_keys = apply_placement(node, &view, is_first);
     let mut changed = before.settings().clone().learn(view.settings());
     changed.retain(|(name, _)| {
         !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)
@@ -291,6 +292,10 @@ pub(crate) fn configure(
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
     // A node that has restarted must not evict keys from the slots that open below by a default that CONFIG SET has replaced.
     settings::apply(node, &eviction_settings);
+    // Only keys that were loaded from the disk can be hidden at the start.
+    if is_first && node.slots.keyspace().used_bytes() > 0 {
+        node.memory.allow_for_loaded_keys(view.settings());
+    }
     let mut effects = Vec::new();
     let mut dropped = Vec::new();
     // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
@@ -346,18 +351,23 @@ pub(crate) fn configure(
     Ok(dropped)
 }
 
-/// Puts the modes and the groups of a new view into effect. Returns whether a switch was committed since the view `before`.
-fn apply_placement(node: &Node, before: &View, view: &View) -> bool {
-    let sharding = Sharding::of(view.settings());
+/// Puts the modes and the groups of a new view into effect. Returns whether a switch was committed since the previous view.
+fn apply_placement(node: &Node, view: &View, is_first: bool) -> bool {
     let groups = KeyGroups::of(view.settings());
-    node.migration.mode_switch.sweeps.follow(&groups, view.settings().version_of(KEY_GROUPS));
-    node.memory.set_placement(sharding, &groups);
-    // Only keys that were loaded from the disk can be hidden at the start.
-    if node.settings.start_version.get().is_none() && node.slots.keyspace().used_bytes() > 0 {
-        node.memory.allow_for_hidden_keys(node.memory.hidden_bytes(sharding));
+    let placement = placement(Sharding::of(view.settings()), &groups);
+    let local = &node.migration.mode_switch;
+    let mut has_switched = false;
+    for (db, committed_ms) in DbKind::Sharded.databases().zip(&local.committed_ms) {
+        if !is_first
+            && !node.memory.commands.databases.current(db).is_identical(placement.select(db))
+        {
+            committed_ms.store(clock::boot_millis(), SeqCst);
+            has_switched = true;
+        }
     }
-    sharding.sharded != before.settings().sharded_databases()
-        || groups.changes() != KeyGroups::of(before.settings()).changes()
+    local.sweeps.follow(&groups, view.settings().version_of(KEY_GROUPS));
+    node.memory.set_placement(placement);
+    has_switched
 }
 
 /// Puts the replication policy of a new view into effect, before that view is stored.

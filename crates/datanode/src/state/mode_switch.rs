@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
 use annulet_cluster::key_groups::KeyGroups;
 use annulet_cluster::sharding::SwitchReport;
-use annulet_ring::Slot;
+use annulet_ring::{DATABASES, Slot};
 use annulet_store::{AtomicDb, Db};
 use parking_lot::Mutex;
 
@@ -21,6 +21,9 @@ pub(crate) struct LocalSwitch {
     pub(crate) target: AtomicDb,
     /// The report for the heartbeats.
     pub(crate) report: Mutex<Option<SwitchReport>>,
+    /// For each database, the boot time in milliseconds at which this node last learned of a commit, or 0. It is stored before the
+    /// database opens again.
+    pub(crate) committed_ms: [AtomicU64; DATABASES as usize],
     pub(crate) sweeps: Sweeps,
 }
 

@@ -66,8 +66,6 @@ pub(crate) struct Stats {
     pub(crate) group_samples: GroupSampler,
     /// The sizes of the key groups whose slots this node has, for heartbeats.
     pub(crate) group_loads: Mutex<Vec<GroupLoad>>,
-    /// The boot time in milliseconds until which a cluster client may be going from node to node with SCAN.
-    pub(crate) scanned_until_ms: AtomicU64,
     /// The boot time in milliseconds until which the node scans for its largest keys.
     pub(crate) largest_keys_wanted_until_ms: AtomicU64,
     pub(crate) largest_keys: Mutex<LargestKeys>,

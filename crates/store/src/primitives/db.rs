@@ -13,7 +13,7 @@ use annulet_ring::{KeyGroup, KeyPattern, ShardedDatabases, Slot};
 pub(crate) const ALL_DATABASES: u8 = 2 * DATABASES;
 
 /// Every list of patterns that a database of this process has had. An element never changes, and its index depends only on its
-/// patterns, so the nodes of one process can share it. It takes about a kilobyte, and is never freed.
+/// patterns, so the nodes of one process can share it. It takes 2 to 12 KiB, and is never freed.
 static GROUPS: boxcar::Vec<KeyGroup> = boxcar::Vec::new();
 
 const GENERATION_SHIFT: u32 = 8;

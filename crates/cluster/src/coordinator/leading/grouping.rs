@@ -48,6 +48,8 @@ pub(crate) struct GroupLearner {
     pub(crate) usage: BTreeMap<DbPattern, PatternUsage>,
     additions: Pacing,
     removals: Pacing,
+    /// Why no change could begin at the latest tick.
+    obstacle: Option<String>,
 }
 
 /// How clients use a pattern of a group.
@@ -107,14 +109,8 @@ impl GroupLearner {
         if now_ms >= self.window_began_ms + WINDOW_MS {
             self.end_window(cluster, &groups, now_ms);
         }
-        // A switch needs all members, and any migration would abort it.
-        let is_quiet = leader.migrations.under_way.is_empty()
-            && cluster.members.values().all(|it| it.is_reachable());
-        if !may_begin || !is_quiet {
-            return None;
-        }
-        let removals = groups.iter().filter(|_| now_ms >= self.removals.next_ms);
-        let removals = removals.filter_map(|(db, group)| {
+        let mut removals = groups.iter().filter(|_| now_ms >= self.removals.next_ms);
+        let removal = removals.find_map(|(db, group)| {
             let is_cache = |it: &&KeyPattern| {
                 self.has_become_cache(&(*db, (*it).clone()))
                     && cluster.policy().automatic_groups
@@ -124,13 +120,21 @@ impl GroupLearner {
                 .or_else(|| group.members.keys().find(is_cache))?;
             Some(GroupChange { db: *db, removed: vec![pattern.clone()], ..GroupChange::default() })
         });
+        // A switch needs all members, and any migration would abort it. The pause after a failed removal lets the migrations go on.
+        let silent = cluster.members.iter().find(|(_, it)| !it.is_reachable());
+        leader.migrations.yields_to_switch = removal.is_some() && silent.is_none();
+        let is_migrating = !leader.migrations.under_way.is_empty();
+        self.obstacle = (silent.map(|(id, _)| format!("{id} does not answer")))
+            .or_else(|| is_migrating.then(|| "slots are migrating".to_owned()));
+        if !may_begin || self.obstacle.is_some() {
+            return None;
+        }
         let may_add = now_ms >= self.additions.next_ms
             && leader.migrations.planned() == 0
             && delay_of_additions(cluster).is_none();
-        let additions = groups.iter().filter(|_| may_add && cluster.policy().automatic_groups);
-        let change = removals
-            .chain(additions.filter_map(|(db, group)| self.addition(*db, group, now_ms)))
-            .next()?;
+        let mut additions = groups.iter().filter(|_| may_add && cluster.policy().automatic_groups);
+        let change = removal
+            .or_else(|| additions.find_map(|(db, group)| self.addition(*db, group, now_ms)))?;
         begin_regroup(cluster, now_ms, None, change).ok().flatten()
     }
 
@@ -250,9 +254,9 @@ impl GroupLearner {
         *pacing = Pacing { next_ms: now_ms + pause_ms, failures, error };
     }
 
-    /// Returns why the latest attempt to spread a group has failed, if it has.
-    pub(crate) fn removal_error(&self) -> Option<&AdminError> {
-        self.removals.error.as_ref()
+    /// Returns why no group can be spread now, or why the latest attempt has failed.
+    pub(crate) fn removal_obstacle(&self) -> Option<String> {
+        self.obstacle.clone().or_else(|| Some(self.removals.error.as_ref()?.to_string()))
     }
 
     /// Returns the patterns that are refused or have to wait, each with its reason.
@@ -303,10 +307,10 @@ impl GroupLearner {
     }
 }
 
-/// Returns why no pattern is added now, and no cache is spread, if a client could notice the change.
+/// Returns why no pattern is added now, and no cache is spread, if the change would disturb a backup.
 fn delay_of_additions(cluster: &Cluster) -> Option<String> {
-    let (id, _) = cluster.members.iter().find(|(_, it)| it.load.is_scanned)?;
-    Some(format!("a backup reads {id}, or a cluster client has scanned it within the last hour"))
+    let (id, _) = cluster.members.iter().find(|(_, it)| it.load.is_backed_up)?;
+    Some(format!("a backup reads {id}"))
 }
 
 /// Returns the largest learned pattern of a group, if the group has grown too large for one of its nodes.

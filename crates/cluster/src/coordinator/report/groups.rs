@@ -55,8 +55,11 @@ pub(super) fn describe_groups(snapshot: &Snapshot<'_>, status: &mut Status) {
         if let Some((id, load)) = loads().find(|(_, it)| it.bytes() > it.bytes_max() / 2) {
             let [now, most] =
                 [load.bytes(), load.bytes_max()].map(|bytes| bytes.div_ceil(1_000_000));
-            let advice = match learner.removal_error().filter(|_| load.bytes() > load.bytes_max()) {
-                Some(error) => format!("it could not be spread again: {error}"),
+            let advice = match learner
+                .removal_obstacle()
+                .filter(|_| load.bytes() > load.bytes_max())
+            {
+                Some(obstacle) => format!("it is not spread yet: {obstacle}"),
                 None => format!(
                     "learned prefixes are spread again from about {most} MB on, and others with \"annulet group remove\""
                 ),

@@ -1,8 +1,10 @@
-//! Keeps FLUSHDB and FLUSHALL on the cluster port from missing the keys of migrating slots.
+//! Keeps FLUSHDB and FLUSHALL on the cluster port from missing the keys of migrating slots, or of a switch.
 //!
 //! A cluster client flushes the nodes one after another. A slot may move meanwhile from a node that the client has yet to flush, to
 //! one that it has flushed or does not know. The former owner must not delete those keys, because an operator may have meant only that
 //! node, for example after its drain. So it refuses the flush.
+
+use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_commands::Flags;
 use annulet_net::clock;
@@ -34,19 +36,23 @@ pub(super) async fn slots_to_flush(
     let is_owned = |slot: &Slot| view.owner(*slot) == Some(&me);
     let has_left = |slot: &Slot| {
         node.migration.recently_migrated.has_left_within(*slot, FLUSH_PERIOD_MS, now_ms)
-            && !is_owned(slot)
     };
-    let moved: SlotSet = Slot::all().filter(has_left).collect();
     let is_flushed = |db: &Db| *db == flush.db || flush.spec.flags.contains(Flags::ALL_DATABASES);
     for db in (0..DATABASES)
         .filter_map(Db::new)
         .map(|db| node.memory.commands.databases.current(db))
         .filter(is_flushed)
     {
-        let slots = moved.iter().filter(|slot| db.slot().is_none_or(|it| it == *slot)).collect();
+        // A switch may have moved keys to any slot.
+        let committed_ms =
+            node.migration.mode_switch.committed_ms[usize::from(db.number())].load(SeqCst);
+        let has_switched = committed_ms > 0 && now_ms < committed_ms + FLUSH_PERIOD_MS;
+        let slots = Slot::all().filter(|slot| db.slot().is_none_or(|it| it == *slot));
+        let slots =
+            slots.filter(|slot| (has_switched || has_left(slot)) && !is_owned(slot)).collect();
         if may_have_keys(shared, db, slots).await {
             return Err(Error::Other(format!(
-                "ERR nothing was deleted on this node, because keys have just moved from it to another node. Flush all nodes again after the migration, or flush the whole cluster at {}",
+                "ERR nothing was deleted on this node, because keys have just moved from it to another node. Flush all nodes again in a few seconds, or flush the whole cluster at {}",
                 node.settings.resolved.announce.client
             )));
         }

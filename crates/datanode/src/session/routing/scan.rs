@@ -5,7 +5,6 @@
 //! node delays only the scans that have reached its slots.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{Mode, ScanArgs, ScanCursor, ScanPage};
 use annulet_net::clock;
@@ -21,10 +20,6 @@ use crate::session::barrier;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::Retry;
-
-/// For how long after a call a cluster client may go on with its scan, in milliseconds. The NameNode adds no key group meanwhile, because
-/// a key could move to a node that the client has finished.
-const CLUSTER_SCAN_MS: u64 = 3_600_000;
 
 /// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
@@ -61,6 +56,11 @@ pub(super) async fn run(shared: &ConnectionState, command: &OwnedCall) -> Result
             break;
         }
         retry.wait(cursor.slot(), &wait_reason).await?;
+    }
+    if shared.mode == Mode::Cluster && command.head.db.group().is_some() {
+        // Each node shows the grouped keys of its hash slots. So a change of the group takes no key to a node that the client has finished.
+        let is_covered = covered_slots(&shared.node);
+        scanned.gather.retain(|key| is_covered(Slot::of_key(key)));
     }
     Ok(scanned)
 }
@@ -104,8 +104,8 @@ async fn scan_at_owner(
     }
 }
 
-/// Continues a SCAN for a Redis Cluster client, which scans each node separately. It covers this node's slots. So that no key is
-/// missed, it also scans slots that have left this node within the last hour, on their new nodes.
+/// Continues a SCAN for a Redis Cluster client, which scans each node separately. So that no key is missed, it also scans on other
+/// nodes: the slots that have left this node within the last hour, and the slot of the key group.
 async fn scan_for_cluster_client(
     shared: &ConnectionState,
     command: &OwnedCall,
@@ -114,33 +114,34 @@ async fn scan_for_cluster_client(
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let node = &shared.node;
-    node.stats.scanned_until_ms.fetch_max(clock::boot_millis() + CLUSTER_SCAN_MS, Relaxed);
     let call = command.head.call(command.args.as_args());
+    let group_slot = call.db.group().map(|_| call.db.own_slot());
     while let Some(obstacle) = scan_local(node, &call, scan, last, scanned).await?
         && let Some(cursor) = scanned.next
     {
         if obstacle != NotRun::NotOwner {
             return Ok(obstacle.into());
         }
-        if let Some(end) = end_of_migrated(node, cursor.slot()) {
+        let in_group = group_slot.filter(|it| *it == cursor.slot());
+        if let Some(end) = end_of_migrated(node, cursor.slot()).or(in_group) {
             return scan_at_owner(shared, command, scan, end.min(last), scanned).await;
         }
-        scanned.next = cursor.next_slot().and_then(|next| first_covered(node, next.slot()));
+        let is_covered = covered_slots(node);
+        let mut later = (cursor.slot().get() + 1..).map_while(Slot::new);
+        scanned.next =
+            later.find(|it| is_covered(*it) || group_slot == Some(*it)).map(ScanCursor::at);
     }
     Ok(WaitReason::Unavailable)
 }
 
-/// Returns the beginning of the first slot from `first` on that this node owns, or that has recently migrated away from it.
-fn first_covered(node: &Node, first: Slot) -> Option<ScanCursor> {
+/// Returns a test for the slots that this node owns, or that have recently migrated away from it.
+fn covered_slots(node: &Node) -> impl Fn(Slot) -> bool {
     let now_ms = clock::boot_millis();
     // The migration of a slot is noted before the slot leaves these sets.
     let counts = node.slots.keyspace().served_counts();
-    let is_covered = |&slot: &Slot| {
-        counts.served().contains(slot)
-            || counts.in_transition().contains(slot)
-            || node.migration.recently_migrated.contains(slot, now_ms)
-    };
-    (first.get()..).map_while(Slot::new).find(is_covered).map(ScanCursor::at)
+    let mut slots = counts.served().clone();
+    slots.union_with(counts.in_transition());
+    move |slot| slots.contains(slot) || node.migration.recently_migrated.contains(slot, now_ms)
 }
 
 /// Returns the end of the range of consecutive slots, starting at `first`, that have recently migrated away from this node. Returns

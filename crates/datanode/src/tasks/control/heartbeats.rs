@@ -119,8 +119,7 @@ fn load(node: &Node, command_rate: u64, is_reconnecting: bool) -> Load {
         mode_switch: node.migration.mode_switch.report.lock().clone(),
         groups: node.stats.group_loads.lock().clone(),
         group_samples: node.stats.group_samples.take(),
-        is_scanned: clock::boot_millis() < stats::get(&node.stats.scanned_until_ms)
-            || node.slots.has_keyspace() && node.slots.keyspace().has_dumps(),
+        is_backed_up: node.slots.has_keyspace() && node.slots.keyspace().has_dumps(),
         hidden_databases: node.stats.hidden_databases.lock().clone(),
         compression: node.memory.compression.heartbeat_stats(),
         spill: memory::spill::heartbeat_stats(&node.memory),

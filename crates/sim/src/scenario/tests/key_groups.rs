@@ -418,6 +418,113 @@ fn a_cluster_port_serves_a_grouped_key_on_the_owner_of_its_hash_slot() {
     home.call(["GET", job]).is("1");
 }
 
+/// Returns the keys that a whole scan finds on the cluster port of a node.
+fn scan_node(node: Node) -> Vec<String> {
+    let mut client = node.connect_to(Port::Cluster);
+    let mut keys = Vec::new();
+    let mut cursor = None;
+    while cursor.as_deref() != Some("0") {
+        let page = client.call(["SCAN", cursor.as_deref().unwrap_or("0"), "COUNT", "20"]);
+        cursor = Some(page.item(0).text());
+        keys.extend(page.item(1).texts());
+    }
+    keys
+}
+
+#[test]
+fn a_scan_from_node_to_node_finds_each_key_once_although_the_group_changes() {
+    let [a, _] = cluster::start();
+    let mut all = fill_both(a);
+    all.sort();
+    let [home, other] = by_role();
+    for [first, second] in [[home, other], [other, home]] {
+        for change in [ADD, REMOVE] {
+            let mut seen = scan_node(first);
+            NAMENODE.call(change).is(JOBS as i64);
+            seen.extend(scan_node(second));
+            seen.sort();
+            assert_eq!(seen, all);
+        }
+    }
+}
+
+#[test]
+fn a_scan_from_node_to_node_finds_the_group_although_slots_migrate() {
+    let [a, b] = cluster::start();
+    let all = fill_both(a);
+    NAMENODE.call(ADD).is(JOBS as i64);
+    let mut seen = BTreeSet::from_iter(scan_node(a));
+    cluster::join();
+    cluster::settle();
+    seen.extend(scan_node(b));
+    assert_eq!(seen, BTreeSet::from_iter(all));
+}
+
+#[test]
+fn a_flush_from_node_to_node_is_refused_if_a_change_has_moved_keys_to_a_flushed_node() {
+    let [_, _] = cluster::start();
+    let [home, other] = by_role();
+    let flush = |node: Node| node.connect_to(Port::Cluster).call("FLUSHDB SYNC");
+    for (change, [first, second]) in [(ADD, [home, other]), (REMOVE, [other, home])] {
+        home.call(["SET", &job_on(other), "v"]).ok();
+        home.connect().select(UNSHARDED).call("SET k v").ok();
+        wait_until("the first node is flushed", || flush(first).error_code().is_none());
+        NAMENODE.call(change).is(1);
+        flush(second).fails_with("nothing was deleted on this node");
+        for node in [first, second] {
+            node.connect_to(Port::Cluster).select(UNSHARDED).call("FLUSHDB").ok();
+        }
+        flush(first).ok();
+        flush(second).ok();
+        assert_ends_with(&[]);
+    }
+}
+
+#[test]
+fn a_full_node_that_restarts_with_hidden_keys_evicts_no_key() {
+    let options = cluster::with().data_dirs().setting("maxmemory-policy", "allkeys-lru");
+    let [_, _] = options.setting("maxmemory", "2mb").start();
+    let [home, other] = by_role();
+    NAMENODE.call(ADD).is(0);
+    let value = "x".repeat(4000);
+    let tag = other.key();
+    let jobs = (0..200).map(|it| format!("q:{it}"));
+    let cached = (0..).map(|it| format!("{{{tag}}}{it}"));
+    let keys = jobs.chain(cached.take_while(|_| other.info("used_memory_dataset") < 1_850_000));
+    let count = keys.map(|key| home.call(["SET", &key, &value]).ok()).count();
+    let (_admin, frame) = change_until(REMOVE, BEFORE_PAUSE, other);
+    // Within this time `everysec` syncs the copy.
+    run_for(Duration::from_millis(1200));
+    assert!(other.info("used_memory_dataset") > 2_100_000);
+    other.kill();
+    frame.cut();
+    other.start();
+    cluster::settle();
+    wait_until("no key is hidden", || runner::with(|it| check::are_switches_complete(&it.world)));
+    home.call("DBSIZE").is(count as i64);
+}
+
+#[test]
+fn a_change_beside_a_leaving_node_keeps_all_keys() {
+    let [a, _, _] = cluster::with().replicas(1).start();
+    let all = fill_both(a);
+    for (change, role) in [(ADD, 0), (REMOVE, 0), (ADD, 1), (REMOVE, 1)] {
+        let leaving = by_role::<3>()[role];
+        let (mut admin, frame) = change_until(change, BEFORE_PAUSE, leaving);
+        leaving.begin_drain();
+        frame.release();
+        let is_aborted = admin.read().error_code().is_some();
+        leaving.wait_until_left();
+        leaving.restart();
+        cluster::settle();
+        if is_aborted {
+            NAMENODE.call(change).is(JOBS as i64);
+        }
+        assert_ends_with(&all);
+        assert_eq!(patterns("groups").is_empty(), change == REMOVE);
+    }
+}
+
 /// Adds a job of `bytes` to a queue, as a script of a job library does.
 fn enqueue(client: &mut Connection, id: &mut usize, bytes: usize) {
     *id += 1;
@@ -479,8 +586,9 @@ fn a_group_that_grows_while_a_node_is_silent_is_spread_when_that_node_is_back() 
     silent.pause();
     (0..45).for_each(|_| enqueue(&mut client, &mut jobs, 100_000));
     wait_until("STATUS names the obstacle", || {
-        let status = cluster::status().to_string();
-        status.contains("the key group of database 0 takes") && status.contains(&silent.id())
+        cluster::status()["warnings"]
+            .to_string()
+            .contains(&format!("not spread yet: {} does not answer", silent.id()))
     });
     silent.resume();
     wait_until("the group is spread", || patterns("groups").is_empty());
@@ -488,4 +596,24 @@ fn a_group_that_grows_while_a_node_is_silent_is_spread_when_that_node_is_back() 
     (0..60).for_each(|_| enqueue(&mut client, &mut jobs, 100_000));
     client.call("DBSIZE").is(jobs as i64 + 3);
     assert_eq!(patterns("refused_patterns"), ["q:*"]);
+}
+
+#[test]
+fn a_drain_waits_for_a_group_that_has_to_be_spread() {
+    let (_, mut jobs) = learn_queue(cluster::with().setting("maxmemory", "8mb"));
+    cluster::config_set("cluster-node-timeout", "30000");
+    let [home, _, leaving] = by_role();
+    let mut client = home.connect();
+    let trap = Trap::set(NAMENODE, leaving, "MIGRATE");
+    leaving.begin_drain();
+    let order = trap.wait();
+    (0..45).for_each(|_| enqueue(&mut client, &mut jobs, 100_000));
+    wait_until("STATUS names the obstacle", || {
+        cluster::status()["warnings"].to_string().contains("not spread yet: slots are migrating")
+    });
+    order.release();
+    leaving.wait_until_left();
+    let log = NAMENODE.log();
+    assert!(log.split("drained; it has left").next().unwrap().contains("has lost q:*"), "{log}");
+    client.call("DBSIZE").is(jobs as i64 + 3);
 }
