@@ -189,10 +189,11 @@ fn queue(
     let length = request.length();
     // The chunks of a backup show one moment, in whatever order they are read.
     let is_ordered = shared.is_ordered() && !head.spec.flags.contains(Flags::READS_UNNAMED_KEYS);
-    // The first command of a pipeline waits for the others too, so that they can form a batch.
+    // The first command of a pipeline waits for the others too, so that they can form a batch. In the slot of a key group or of an
+    // unsharded database, the others are likely to have the same slot, and then need no batch.
     let needs_backlog = order.needs_backlog(slots, is_ordered)
         || head.spec.is_write() && shared.held_write().is_some()
-        || is_ordered && request.is_followed && slots.len() == 1 && !head.db.is_unsharded();
+        || is_ordered && request.is_followed && slots.len() == 1 && slots[0] != head.db.own_slot();
     if let [slot] = slots[..]
         && !needs_backlog
         && !shared.redirects(head.db, slot)
