@@ -48,6 +48,9 @@ pub(super) fn reconcile(leader: &mut Leader<'_>, now_ms: u64, is_tick: bool) {
     drain::cancel_drains_without_target(leader.cluster);
     load_balancing::end_swaps(leader);
     maxmemory::follow_maxmemory(leader.cluster, now_ms);
+    if leader.migrations.yields_to_switch {
+        leader.abort_where(|batch| batch.reason.can_wait());
+    }
     if leader.timers.drain_check_ms.is_some_and(|due_ms| now_ms >= due_ms) {
         leader.invalidate_plan();
     }

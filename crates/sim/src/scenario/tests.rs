@@ -15,6 +15,7 @@ mod functions;
 mod health;
 mod interactive;
 mod join;
+mod key_group_learning;
 mod key_groups;
 mod late_member;
 mod memory;

@@ -24,6 +24,8 @@ const CHANGE_PAUSE_MS: u64 = 250;
 const ADDITION_PAUSE_MS: u64 = 10_000;
 /// The pause for a removal that has failed. It doubles likewise, because each attempt copies the keys again.
 const REMOVAL_PAUSE_MS: u64 = 250;
+/// Migrations give way to this many attempts of a removal. They may be what makes room for it.
+const URGENT_REMOVALS_MAX: u32 = 3;
 /// How long a pattern is refused at first. That doubles each further time.
 const REFUSAL_MS: u64 = 3_600_000;
 const DOUBLINGS_MAX: u32 = 6;
@@ -120,9 +122,14 @@ impl GroupLearner {
                 .or_else(|| group.members.keys().find(is_cache))?;
             Some(GroupChange { db: *db, removed: vec![pattern.clone()], ..GroupChange::default() })
         });
-        // A switch needs all members, and any migration would abort it. The pause after a failed removal lets the migrations go on.
+        if removal.is_none() && now_ms >= self.removals.next_ms {
+            self.removals = Pacing::default();
+        }
+        // A switch needs all members, and any migration would abort it.
         let silent = cluster.members.iter().find(|(_, it)| !it.is_reachable());
-        leader.migrations.yields_to_switch = removal.is_some() && silent.is_none();
+        leader.migrations.yields_to_switch = removal.is_some()
+            && self.removals.failures < URGENT_REMOVALS_MAX
+            && cluster.members.values().all(|it| it.is_reachable() && !it.load.is_stopping);
         let is_migrating = !leader.migrations.under_way.is_empty();
         self.obstacle = (silent.map(|(id, _)| format!("{id} does not answer")))
             .or_else(|| is_migrating.then(|| "slots are migrating".to_owned()));

@@ -66,14 +66,8 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
         waiting.any(|(route, reason)| *reason == Reason::Return && route.target == *target)
             || batches.any(|it| it.reason == Reason::Return && it.target.id == *target)
     };
-    let is_stopping =
-        |id: &NodeId| leader.cluster.members.get(id).is_some_and(|it| it.load.is_stopping);
     let is_held_back = |(route, reason): &(Route, Reason)| match reason {
-        Reason::Drain | Reason::HotSlot | Reason::LargeDatabase | Reason::Weight
-            if leader.migrations.yields_to_switch && !is_stopping(&route.source) =>
-        {
-            true
-        }
+        _ if leader.migrations.yields_to_switch && reason.can_wait() => true,
         Reason::Drain | Reason::Memory | Reason::LargeDatabase | Reason::Weight => {
             is_drain_undecided
         }

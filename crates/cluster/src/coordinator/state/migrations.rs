@@ -26,7 +26,7 @@ pub(crate) struct Migrations {
     pub(crate) has_new_refusal: bool,
     /// Whether some slots have surplus replicas that could not be removed yet.
     pub(crate) is_trimming_deferred: bool,
-    /// Whether the migrations that can wait start no batch, because a key group has to be spread before its node is full.
+    /// Whether the migrations that [can wait](Reason::can_wait) are aborted and held back, because a key group has to be spread before its node is full.
     pub(crate) yields_to_switch: bool,
     /// The reasons that the log has named since the queue was last empty.
     pub(crate) logged_reasons: BTreeSet<Reason>,

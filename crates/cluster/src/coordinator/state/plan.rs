@@ -22,6 +22,13 @@ pub(crate) enum Reason {
     Weight,
 }
 
+impl Reason {
+    /// Returns whether a delay of the migration risks no data, while no node is stopping.
+    pub(crate) fn can_wait(self) -> bool {
+        matches!(self, Self::Drain | Self::HotSlot | Self::LargeDatabase | Self::Weight)
+    }
+}
+
 /// The text follows "because" in the status and the log.
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
