@@ -81,15 +81,16 @@ fn a_drain_gives_way_to_a_group_that_has_to_be_spread() {
     let (_, mut jobs) = learn_queue(cluster::with().setting("maxmemory", "8mb"));
     let [home, target, _] = by_role();
     keys::set_all(home.connect(), &keys::numbered(CACHED));
+    let mut client = target.connect();
+    (0..30).for_each(|_| enqueue(&mut client, &mut jobs, 100_000));
     let trap = Trap::set(home, target, "DATA");
     home.begin_drain();
     let frame = trap.wait();
     let began = now();
-    let mut client = target.connect();
-    (0..45).for_each(|_| enqueue(&mut client, &mut jobs, 100_000));
+    (0..15).for_each(|_| enqueue(&mut client, &mut jobs, 100_000));
     wait_until("the group is spread", || patterns("groups").is_empty());
     // The migration has not ended by a timeout.
-    assert!(now() - began < Duration::from_secs(3), "{:?}", now() - began);
+    assert!(now() - began < Duration::from_secs(2), "{:?}", now() - began);
     frame.cut();
     home.wait_until_left();
     client.call("DBSIZE").is((CACHED + jobs + 3) as i64);
