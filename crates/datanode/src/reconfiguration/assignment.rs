@@ -292,7 +292,6 @@ pub(crate) fn configure(
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
     // A node that has restarted must not evict keys from the slots that open below by a default that CONFIG SET has replaced.
     settings::apply(node, &eviction_settings);
-    // Only keys that were loaded from the disk can be hidden at the start.
     if is_first && node.slots.keyspace().used_bytes() > 0 {
         node.memory.allow_for_loaded_keys(view.settings());
     }
