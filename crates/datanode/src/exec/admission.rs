@@ -258,8 +258,8 @@ fn check_placement(node: &Node, call: &Call<'_>) -> Result<(), Refusal> {
     match databases.access(call.db, |test| has_key(call.spec, call.args, test)) {
         DatabaseAccess::Open => Ok(()),
         DatabaseAccess::Closed => Err(stalled(Stall::ModeSwitch)),
-        // A script has met a key that it did not declare. Its next attempt uses the new patterns.
-        DatabaseAccess::Switched if keeps_mode && call.step.is_some_and(Step::holds_locks) => {
+        // A script has met a key that it did not declare. Its next attempt uses the new patterns, which that of no other transaction does.
+        DatabaseAccess::Switched if keeps_mode && call.step.is_some_and(Step::is_interactive) => {
             Err(Refusal::Step(StepRefusal::Denied))
         }
         DatabaseAccess::Switched => Err(Refusal::ModeSwitched),

@@ -153,6 +153,17 @@ impl Step {
         matches!(self, Self::Execute { .. } | Self::Prepare { .. } | Self::Decide { .. })
     }
 
+    /// Returns whether the step uses the workspaces of an interactive transaction.
+    pub(super) fn is_interactive(&self) -> bool {
+        match self {
+            Self::Execute { .. } => true,
+            Self::Prepare { workspaces, .. } | Self::Decide { workspaces, .. } => {
+                !workspaces.is_empty()
+            }
+            Self::Read { .. } | Self::Await { .. } | Self::Finish { .. } => false,
+        }
+    }
+
     /// Refuses a reply of `bytes` if it exceeds the limit of the step.
     pub(super) fn check_reply(&self, bytes: usize) -> Result<(), Error> {
         match *self {

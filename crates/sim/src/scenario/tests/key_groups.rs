@@ -146,6 +146,39 @@ fn a_node_that_has_not_heard_of_the_commit_holds_back_only_the_moving_keys() {
 }
 
 #[test]
+fn a_transaction_ends_if_its_node_was_no_member_during_a_change() {
+    let [_, _, _] = cluster::start();
+    let [home, entry, owner] = by_role();
+    let [outside, job] = [home.key(), job_on(owner)];
+    let tagged = format!("{{{outside}}}x");
+    let other_job =
+        (0..).map(|it| format!("q:y{it}")).find(|it| cluster::owner(it) == owner).unwrap();
+    let keys = [[&outside, &job], [&tagged, &other_job]];
+    let mut clients = [queue_increments(entry, &keys[0]), entry.connect()];
+    entry.isolate();
+    wait_until("it has failed", || NAMENODE.log().contains("no other running copy"));
+    entry.forget();
+    wait_until("the others have its slots", || home.call("DBSIZE").error_code().is_none());
+    clients[0].send("EXEC");
+    clients[1].send(["MSET", keys[1][0], "1", keys[1][1], "1"]);
+    wait_until("the pattern is added", || NAMENODE.call(ADD).error_code().is_none());
+    cluster::heal();
+    let healed = now();
+    for (client, keys) in clients.iter_mut().zip(keys) {
+        let reply = client.read();
+        assert!(now() - healed < Duration::from_secs(4), "{:?}", now() - healed);
+        let values = home.call(["MGET", keys[0], keys[1]]);
+        match reply.error_code() {
+            None => values.is(["1", "1"]),
+            Some(_) => {
+                reply.fails_with("was switched");
+                values.is([NIL, NIL]);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_change_waits_for_an_intent_on_a_moving_key_or_is_aborted() {
     let [_, _, _] = cluster::start();
     let [_, entry, owner] = by_role();
