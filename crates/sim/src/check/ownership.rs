@@ -82,13 +82,7 @@ impl OwnershipChecker {
         // An operator may forget a node that other nodes still reach, and a restored store knows nothing of the leases.
         let is_guarded =
             !content.was_replaced() && !world.forgotten.borrow().contains(&host_name(&ran.node));
-        // A failover does not wait for the node lease. If the promoted replica is lost at once, the former owner may still run
-        // writes, which that replica never acknowledges (R16).
-        if is_guarded
-            && ran.write
-            && content.is_reset_after(ran.slot, ran.epoch)
-            && !content.ends_by_failover(ran.slot, ran.epoch)
-        {
+        if is_guarded && ran.write && content.is_reset_after(ran.slot, ran.epoch) {
             violations.add(format!(
                 "R15: at {:?} {} writes to slot {} at epoch {}, although the slot has started again elsewhere",
                 ran.at, ran.node, ran.slot, ran.epoch
