@@ -258,7 +258,7 @@ fn check_placement(node: &Node, call: &Call<'_>) -> Result<(), Refusal> {
     match databases.access(call.db, |test| has_key(call.spec, call.args, test)) {
         DatabaseAccess::Open => Ok(()),
         DatabaseAccess::Closed => Err(stalled(Stall::ModeSwitch)),
-        // A script has met a key that it did not declare. Its next attempt uses the new patterns, which that of no other transaction does.
+        // A script has met a key that it did not declare. Only an interactive transaction takes the new patterns for its next attempt.
         DatabaseAccess::Switched if keeps_mode && call.step.is_some_and(Step::is_interactive) => {
             Err(Refusal::Step(StepRefusal::Denied))
         }
