@@ -173,16 +173,7 @@ impl Memory {
         workers: usize,
         spill: Option<Spill>,
     ) -> Self {
-        let MemoryDependencies {
-            budget,
-            settings,
-            topology,
-            slots,
-            clients,
-            stats,
-            durability,
-            pubsub,
-        } = dependencies;
+        let settings = dependencies.settings;
         let config = &settings.initial;
         meter::check_room_for_huge_pages(config);
         let max = config.maxmemory_bytes().unwrap_or(0);
@@ -194,7 +185,7 @@ impl Memory {
             ..BudgetInputs::default()
         });
         let memory = Self {
-            budget,
+            budget: dependencies.budget,
             budget_inputs,
             lazy_free: LazyFree::default(),
             keys_turn: tokio::sync::Mutex::default(),
@@ -222,12 +213,12 @@ impl Memory {
             unevictable: Mutex::default(),
             analysis: CacheAnalysis::default(),
             settings,
-            topology,
-            slots,
-            clients,
-            stats,
-            durability,
-            pubsub,
+            topology: dependencies.topology,
+            slots: dependencies.slots,
+            clients: dependencies.clients,
+            stats: dependencies.stats,
+            durability: dependencies.durability,
+            pubsub: dependencies.pubsub,
         };
         memory.update_budget(|_| {});
         memory

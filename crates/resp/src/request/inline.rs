@@ -67,8 +67,9 @@ fn read_word<'a>(mut rest: &'a [u8], words: &mut Vec<u8>) -> Result<&'a [u8], Pr
     loop {
         match rest {
             [] | [b' ' | b'\t' | b'\r' | b'\n', ..] => return Ok(rest),
-            [b'"', quoted @ ..] => return close_quote(read_double_quoted(quoted, words)?),
-            [b'\'', quoted @ ..] => return close_quote(read_single_quoted(quoted, words)?),
+            [quote @ (b'"' | b'\''), quoted @ ..] => {
+                return close_quote(read_quoted(*quote, quoted, words)?);
+            }
             [byte, tail @ ..] => {
                 words.push(*byte);
                 rest = tail;
@@ -77,38 +78,23 @@ fn read_word<'a>(mut rest: &'a [u8], words: &mut Vec<u8>) -> Result<&'a [u8], Pr
     }
 }
 
-/// Reads up to the closing quote; returns the text after it.
-fn read_double_quoted<'a>(
+/// Reads up to the closing quote; returns the text after it. Between single quotes, only that quote can be escaped.
+fn read_quoted<'a>(
+    quote: u8,
     mut rest: &'a [u8],
     words: &mut Vec<u8>,
 ) -> Result<&'a [u8], ProtocolError> {
     loop {
         let (byte, tail) = match rest {
-            [b'"', tail @ ..] => return Ok(tail),
+            [byte, tail @ ..] if *byte == quote => return Ok(tail),
             [b'\\', b'x', high, low, tail @ ..]
-                if let (Some(high), Some(low)) =
-                    (char::from(*high).to_digit(16), char::from(*low).to_digit(16)) =>
+                if quote == b'"'
+                    && let (Some(high), Some(low)) =
+                        (char::from(*high).to_digit(16), char::from(*low).to_digit(16)) =>
             {
                 ((high << 4 | low) as u8, tail)
             }
-            [b'\\', escaped, tail @ ..] => (unescape(*escaped), tail),
-            [byte, tail @ ..] => (*byte, tail),
-            [] => return Err(ProtocolError::UnbalancedQuotes),
-        };
-        words.push(byte);
-        rest = tail;
-    }
-}
-
-/// Reads up to the closing quote; returns the text after it.
-fn read_single_quoted<'a>(
-    mut rest: &'a [u8],
-    words: &mut Vec<u8>,
-) -> Result<&'a [u8], ProtocolError> {
-    loop {
-        let (byte, tail) = match rest {
-            [b'\'', tail @ ..] => return Ok(tail),
-            [b'\\', b'\'', tail @ ..] => (b'\'', tail),
+            [b'\\', byte, tail @ ..] if quote == b'"' || *byte == quote => (unescape(*byte), tail),
             [byte, tail @ ..] => (*byte, tail),
             [] => return Err(ProtocolError::UnbalancedQuotes),
         };

@@ -86,16 +86,7 @@ impl Entries<'_> {
     /// value.
     pub(super) fn apply_as_write(&mut self, effect: Effect<'_>, now: UnixMillis) -> Option<()> {
         match effect {
-            Effect::Edit { db, key, of, edit } => {
-                return of.with(EditApplier {
-                    entries: self,
-                    db,
-                    key,
-                    edit,
-                    now,
-                    mode: EditMode::Write,
-                })?;
-            }
+            Effect::Edit { .. } => return self.apply_edit(effect, now, EditMode::Write),
             Effect::Copy { db, key, .. } => {
                 self.metadata.sequence += 1;
                 self.stamp(Some(key));
@@ -111,6 +102,12 @@ impl Entries<'_> {
         self.apply_one(effect, None, now)
     }
 
+    /// Applies an [`Effect::Edit`]. Returns `None` when it does not fit the existing value.
+    fn apply_edit(&mut self, effect: Effect<'_>, now: UnixMillis, mode: EditMode) -> Option<()> {
+        let Effect::Edit { db, key, of, edit } = effect else { return None };
+        of.with(EditApplier { entries: self, db, key, edit, now, mode })?
+    }
+
     /// Continues numbering writes after the source's latest one.
     pub fn set_sequence(&mut self, sequence: u64) {
         self.metadata.sequence = sequence;
@@ -124,16 +121,7 @@ impl Entries<'_> {
         now: UnixMillis,
     ) -> Option<()> {
         match effect {
-            Effect::Edit { db, key, of, edit } => {
-                return of.with(EditApplier {
-                    entries: self,
-                    db,
-                    key,
-                    edit,
-                    now,
-                    mode: EditMode::Received,
-                })?;
-            }
+            Effect::Edit { .. } => return self.apply_edit(effect, now, EditMode::Received),
             Effect::Copy { db, key, .. } => {
                 self.add_to_record(effect);
                 self.apply_one(effect, previous, now)?;
@@ -194,16 +182,7 @@ impl Entries<'_> {
                     self.change_expiry(index, None);
                 }
             }
-            Effect::Edit { db, key, of, edit } => {
-                of.with(EditApplier {
-                    entries: self,
-                    db,
-                    key,
-                    edit,
-                    now,
-                    mode: EditMode::Unrecorded,
-                })??;
-            }
+            Effect::Edit { .. } => self.apply_edit(effect, now, EditMode::Unrecorded)?,
             Effect::Copy { db, key, source_db, source } => {
                 source_db.may_place(source, self.slot).then_some(())?;
                 let source = self.tables.get(self.find(source_db, source)?)?;

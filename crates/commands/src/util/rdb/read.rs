@@ -243,13 +243,7 @@ fn packed_hash_with_deadlines<'a>(
         let value = elements.next()??;
         let deadline = elements.next()??;
         let deadline = u64::try_from(parse_integer(&deadline)?).ok()?;
-        put_field(
-            limit,
-            &mut hash,
-            &field?,
-            &value,
-            Some(deadline).filter(|deadline| *deadline > 0),
-        )?;
+        put_field(limit, &mut hash, &field?, &value, (deadline > 0).then_some(deadline))?;
     }
     Some(hash.into())
 }
