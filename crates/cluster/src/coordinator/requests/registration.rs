@@ -4,7 +4,7 @@ use annulet_ring::{NodeId, NodeRef, is_name, parse_name};
 
 use super::refusals::RecentRefusals;
 use crate::coordinator::api::{
-    Effect, LinkId, MEMBERS_MAX, ProbeOutcome, StoredMember, WEIGHT_MAX,
+    Effect, LinkId, MEMBERS_MAX, ProbeOutcome, SlotRecord, StoredMember, WEIGHT_MAX,
 };
 use crate::coordinator::leading::absence::inherit_absence;
 use crate::coordinator::leading::demotion::demote_if_flapping;
@@ -292,7 +292,9 @@ impl Registrar<'_> {
             .cluster
             .takeovers
             .iter()
-            .filter(|(_, takeover)| takeover.is_predecessor_dead())
+            .filter(|(_, takeover)| {
+                takeover.is_predecessor_dead() && !self.awaits_former_owner(now_ms, takeover)
+            })
             .map(|(id, _)| id.clone())
             .collect();
         for id in concluded {
@@ -313,6 +315,20 @@ impl Registrar<'_> {
                 self.admit(now_ms, link, &registration);
             }
         }
+    }
+
+    /// Returns whether a new process has to wait, because it would empty a slot whose former owner may still have its node lease (R15).
+    ///
+    /// A failover need not wait for that lease, because the promoted replica holds the former owner back (R16). Its successor does not.
+    fn awaits_former_owner(&self, now_ms: u64, takeover: &IdTakeover) -> bool {
+        let IdTakeover { registration, old, .. } = takeover;
+        // An earlier NameNode may have decided a failover just before this one took over.
+        let failover_ms = self.cluster.observed.failover_ms.max(self.recovery.led_since_ms);
+        let has_disk = self.cluster.member(old).is_some_and(|it| it.info.is_persistent);
+        let is_last_copy = |it: &SlotRecord| it.failover > it.began && it.holders().eq([old]);
+        now_ms < failover_ms + self.cluster.policy().node_timeout_ms
+            && (!has_disk || registration.accepts_loss_of(old))
+            && !self.cluster.slots.slots_where(is_last_copy).is_empty()
     }
 
     /// Handles the outcome of a probe of the old process.

@@ -20,6 +20,8 @@ pub(crate) struct Observations {
     pub(crate) suspects: Vec<NodeId>,
     /// The members that were being [fenced](crate::node_lease) at the last tick.
     pub(crate) fenced: Vec<NodeRef>,
+    /// When a failover has last taken slots from their owner, which may still have its node lease.
+    pub(crate) failover_ms: u64,
     /// Set after a member has reported another `maxmemory`: when the weights follow.
     pub(crate) maxmemory_due_ms: Option<u64>,
     /// The distance of this NameNode's wall clock from its boot clock, in milliseconds.

@@ -126,6 +126,30 @@ fn a_refused_connection_empties_no_replicated_slot() {
 }
 
 #[test]
+fn a_promoted_slot_starts_empty_only_after_the_node_lease_of_its_former_owner() {
+    for restarts_name_node in [false, true] {
+        let (mut world, slots) = with_pair();
+        world.run(5000);
+        world.hold_after(0);
+        let lease_ms = crate::node_lease::node_lease_ms(ClusterPolicy::default());
+        world.kill("a");
+        world.run(300);
+        assert_eq!(world.state("a"), None);
+        if restarts_name_node {
+            world.restart_name_node();
+            world.reconnect_all();
+        }
+        world.kill("b");
+        world.start("b");
+        world.run(lease_ms);
+        assert!(world.emptied().is_empty());
+        world.let_go();
+        world.settle();
+        assert_eq!(world.emptied(), slots);
+    }
+}
+
+#[test]
 fn a_slot_whose_owner_has_restarted_waits_for_its_silent_replica() {
     let (mut world, slots) = with_pair();
     world.hold_after(0);
