@@ -232,6 +232,11 @@ impl View {
         self.owner_indices[slot].map(|index| &self.owners[usize::from(index)])
     }
 
+    /// Returns the slots that a node owns.
+    pub fn slots_of(&self, node: &NodeRef) -> SlotSet {
+        Slot::all().filter(|&slot| self.owner(slot) == Some(node)).collect()
+    }
+
     /// Returns a small number that identifies the owner of a slot within this view, or `None` if the slot has no owner. The result is a
     /// reference, so that a caller can prefetch it.
     #[inline]

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 /// Version of the control messages and of the frames between DataNodes. All processes of a cluster speak the same one.
-pub const PROTOCOL_VERSION: u32 = 30;
+pub const PROTOCOL_VERSION: u32 = 31;
 
 /// The release of this program.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");

@@ -215,6 +215,7 @@ impl<'a> Context<'a> {
             position,
             represented_keys: 0,
             may_have_hidden_keys: false,
+            hash_slots: None,
             entries,
         })
     }

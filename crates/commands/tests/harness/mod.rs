@@ -151,6 +151,7 @@ impl Harness {
                             position,
                             represented_keys: 0,
                             may_have_hidden_keys: false,
+                            hash_slots: None,
                             entries,
                         };
                         next = run(&mut cx, args, &mut gather);
@@ -192,6 +193,7 @@ impl Harness {
                     position: 0,
                     represented_keys: 0,
                     may_have_hidden_keys: false,
+                    hash_slots: None,
                     entries,
                 },
                 &mut scanned,

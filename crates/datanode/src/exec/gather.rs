@@ -172,6 +172,7 @@ pub(crate) async fn gather_local(
     node: &Node,
     call: &Call<'_>,
     slots: &SlotSet,
+    hash_slots: Option<&SlotSet>,
     key_list_bytes_max: u64,
     mut progress: impl FnMut(PartialGather),
 ) -> Result<PartialGather, Error> {
@@ -188,6 +189,8 @@ pub(crate) async fn gather_local(
     let mut hold = Hold::default();
     let is_write = call.spec.is_write();
     let flush = (call.spec.is_flush() && !slots.is_empty()).then(|| FlushGuard { node });
+    // The key counts do not tell hash slots apart.
+    let selection = if hash_slots.is_some() { SlotSelection::All } else { selection };
     let VisitPlan { mut to_visit, counted, count, sample } =
         VisitPlan::new(node, call, selection, slots, &mut hold);
     part.gather.count = count.cast_signed();
@@ -202,7 +205,7 @@ pub(crate) async fn gather_local(
             let mut invocation = Invocation::new(node);
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
                 check_flush(node, call)?;
-                Ok(locked.step(call, position, random, |it| {
+                Ok(locked.step(call, position, random, hash_slots, |it| {
                     it.represented_keys = represented_keys;
                     run(it, call.args, &mut part.gather)
                 }))

@@ -6,6 +6,7 @@ use annulet_commands::{Context, Run, SlotContext};
 use annulet_net::clock;
 use annulet_resp::Reply;
 use annulet_resp::encoded::is_null;
+use annulet_ring::SlotSet;
 use annulet_store::{OwnedEntries, SlotGuard};
 use bytes::BytesMut;
 
@@ -121,6 +122,7 @@ impl<'n> LockedSlots<'_, 'n> {
         call: &Call<'_>,
         position: u64,
         random: u64,
+        hash_slots: Option<&SlotSet>,
         step: impl FnOnce(&mut SlotContext<'_>) -> T,
     ) -> T {
         #[cfg(annulet_sim)]
@@ -141,6 +143,7 @@ impl<'n> LockedSlots<'_, 'n> {
             position,
             represented_keys: 0,
             may_have_hidden_keys,
+            hash_slots,
             entries,
         });
         #[cfg(annulet_sim)]

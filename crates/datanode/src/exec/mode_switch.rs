@@ -219,7 +219,7 @@ pub(crate) async fn discard_hidden_keys(
         let mut invocation = Invocation::new(node);
         // Admission for `db` proves under the slot's lock that the other mode is not in use. So no visible key is deleted.
         let stepped = admit(&mut invocation, &call, &[slot], |locked| {
-            locked.step(&hidden, position, 0, |it| flush(it, call.args, &mut result))
+            locked.step(&hidden, position, 0, None, |it| flush(it, call.args, &mut result))
         });
         // No reply waits for the deletion. If a failover undoes it, the next owner repeats it.
         let _ = invocation.finish();

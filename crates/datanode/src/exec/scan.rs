@@ -83,7 +83,7 @@ pub(crate) async fn scan_local(
         node.slots.keyspace().prefetch_following_slots(cursor.slot());
         let mut invocation = Invocation::new(node);
         let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {
-            locked.step(call, 0, 0, |slot| {
+            locked.step(call, 0, 0, None, |slot| {
                 scan.step(slot, page);
                 slot.entries.len(call.db) == 0
             })

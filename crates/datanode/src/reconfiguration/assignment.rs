@@ -443,7 +443,7 @@ pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
     let mut effects = Vec::new();
     let mut count = 0;
     let mut is_complete = true;
-    for slot in Slot::all().filter(|&slot| view.owner(slot) == Some(&me)) {
+    for slot in view.slots_of(&me).iter() {
         let mut guard = node.slots.keyspace().lock(slot);
         if let SlotState::Promoting { term } = *guard.companion().state() {
             if guard.is_checked_out() {

@@ -39,6 +39,7 @@ fn flushall(topology: u64) -> Vec<u8> {
         db: Db::default(),
         topology,
         slots: SlotSet::all(),
+        hash_slots: None,
         key_list_bytes_max: 0,
         command,
     })

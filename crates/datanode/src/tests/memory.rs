@@ -263,8 +263,14 @@ async fn keys_is_refused_if_its_names_exceed_the_room_of_this_node_or_of_the_ask
     {
         let command = OwnedArgs::from_iter(["KEYS", pattern]);
         let slots = SlotSet::all();
-        let request =
-            Gather { db: Db::default(), topology: u64::MAX, slots, key_list_bytes_max, command };
+        let request = Gather {
+            db: Db::default(),
+            topology: u64::MAX,
+            slots,
+            hash_slots: None,
+            key_list_bytes_max,
+            command,
+        };
         let mut names = 0;
         let rest = request.handle(&member.node, |part| names += part.result.items_len()).await;
         assert_eq!(rest.ok().map(|rest| names + rest.result.items_len()), expected, "{pattern}");

@@ -33,7 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn slot(cx: &mut SlotContext<'_>, args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     let prefix = LiteralPrefix::of(args.at(1));
-    let filter = |key: &[u8]| prefix.may_match(key);
+    let filter = |key: &[u8]| prefix.may_match(key) && cx.covers(key);
     let visit = |key: &[u8], _: EntryRef<'_>| gather.push_candidate(key);
     cx.entries.scan_many(cx.now, cx.db, cx.position, usize::MAX, filter, visit).next
 }

@@ -29,8 +29,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    if cx.may_have_hidden_keys {
-        return cx.walk(|_, _| gather.count += 1);
+    if cx.may_have_hidden_keys || cx.hash_slots.is_some() {
+        return cx.walk(|key, _| gather.count += i64::from(cx.covers(key)));
     }
     gather.count += cx.entries.len(cx.db) as i64;
     None

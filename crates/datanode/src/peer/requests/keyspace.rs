@@ -25,6 +25,8 @@ pub(crate) struct Gather {
     /// that it has acquired since that version.
     pub(crate) topology: u64,
     pub(crate) slots: SlotSet,
+    /// If set, KEYS and DBSIZE cover only the keys of these hash slots.
+    pub(crate) hash_slots: Option<SlotSet>,
     /// The most bytes of key names for which the sending node has room. It applies only to KEYS.
     pub(crate) key_list_bytes_max: u64,
     #[serde(with = "codec::command")]
@@ -68,8 +70,10 @@ impl PeerRequest for Gather {
         let call = OwnedCall { routed_by: self.topology, ..OwnedCall::new(head, self.command) };
         let bytes_max = self.key_list_bytes_max.min(node.memory.budget.key_list_bytes_max(1));
         let progress = |part: PartialGather| send_part(part.into());
-        let rest = gather_local(node, &call.call(), &self.slots, bytes_max, progress).await?;
-        Ok(rest.into())
+        let hash_slots = self.hash_slots.as_ref();
+        Ok(gather_local(node, &call.call(), &self.slots, hash_slots, bytes_max, progress)
+            .await?
+            .into())
     }
 }
 

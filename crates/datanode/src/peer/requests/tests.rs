@@ -22,6 +22,7 @@ fn keys() -> Gather {
         db: Db::default(),
         topology: 4,
         slots,
+        hash_slots: None,
         key_list_bytes_max: 100,
         command: OwnedArgs::from_iter(["keys", "*"]),
     }
@@ -29,14 +30,17 @@ fn keys() -> Gather {
 
 #[test]
 fn the_example_in_the_protocol_document_is_what_a_node_sends() {
-    assert_eq!(encode(&keys()), b"\x00\x04\x0b10923-16383\x64\x15*2\r\n$4\r\nkeys\r\n$1\r\n*\r\n");
+    assert_eq!(
+        encode(&keys()),
+        b"\x00\x04\x0b10923-16383\x00\x64\x15*2\r\n$4\r\nkeys\r\n$1\r\n*\r\n"
+    );
     let mut result = PartialResult::new();
     result.push(b"a");
     let part = GatherPart { done: keys().slots, result };
     assert_eq!(encode(&part), b"\x0b10923-16383\x00\x05\x01\x00\x00\x00a");
 }
 
-/// Checks that a body of protocol 30 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
+/// Checks that a body of protocol 31 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
 #[track_caller]
 fn check_body<T: Serialize + DeserializeOwned>(name: &str, body: &[u8]) {
     let value: T = decode(body).expect(name);
@@ -52,10 +56,10 @@ fn check_call<R: PeerRequest>(request: &[u8], response: &[u8]) {
 }
 
 #[test]
-fn the_requests_and_responses_of_protocol_30_keep_their_meaning() {
+fn the_requests_and_responses_of_protocol_31_keep_their_meaning() {
     let result = b"\x04\x05\x01\0\0\0k";
     check_call::<Gather>(
-        b"\x11\x04\x031-2\x64\x0b*1\r\n$1\r\nx\r\n",
+        b"\x11\x04\x031-2\x01\x013\x64\x0b*1\r\n$1\r\nx\r\n",
         &[b"\x011", &result[..]].concat(),
     );
     check_call::<Scan>(b"\x01\x02\x0b*1\r\n$1\r\nx\r\n", &[b"\x01\x03", &result[..]].concat());

@@ -30,34 +30,34 @@ pub(super) async fn slots_to_flush(
 ) -> Result<SlotSet, Error> {
     let node = &shared.node;
     // The view changes after the slots, so a slot that it lacks has been noted as migrated.
-    let view = node.topology.view();
-    let me = node.topology.me();
+    let owned = node.topology.view().slots_of(&node.topology.me());
     let now_ms = clock::boot_millis();
-    let is_owned = |slot: &Slot| view.owner(*slot) == Some(&me);
-    let has_left = |slot: &Slot| {
-        node.migration.recently_migrated.has_left_within(*slot, FLUSH_PERIOD_MS, now_ms)
-    };
+    let migrated = &node.migration.recently_migrated;
+    let left: SlotSet =
+        Slot::all().filter(|it| migrated.has_left_within(*it, FLUSH_PERIOD_MS, now_ms)).collect();
     let is_flushed = |db: &Db| *db == flush.db || flush.spec.flags.contains(Flags::ALL_DATABASES);
-    for db in (0..DATABASES)
-        .filter_map(Db::new)
-        .map(|db| node.memory.commands.databases.current(db))
-        .filter(is_flushed)
-    {
+    let current = |db| node.memory.commands.databases.current(db);
+    for db in (0..DATABASES).filter_map(Db::new).map(current).filter(is_flushed) {
         // A switch may have moved keys to any slot.
         let committed_ms =
             node.migration.mode_switch.committed_ms[usize::from(db.number())].load(SeqCst);
         let has_switched = committed_ms > 0 && now_ms < committed_ms + FLUSH_PERIOD_MS;
-        let slots = Slot::all().filter(|slot| db.slot().is_none_or(|it| it == *slot));
-        let slots =
-            slots.filter(|slot| (has_switched || has_left(slot)) && !is_owned(slot)).collect();
+        let mut slots = if has_switched { SlotSet::all() } else { left.clone() };
+        slots.intersect_with(&slots_of_database(db));
+        slots.difference_with(&owned);
         if may_have_keys(shared, db, slots).await {
             return Err(Error::Other(format!(
-                "ERR nothing was deleted on this node, because keys have just moved from it to another node. Flush all nodes again in a few seconds, or flush the whole cluster at {}",
+                "ERR nothing was deleted on this node, because keys have just moved between the nodes. Flush all nodes again in a few seconds, or flush the whole cluster at {}",
                 node.settings.resolved.announce.client
             )));
         }
     }
-    Ok(Slot::all().filter(is_owned).collect())
+    Ok(owned)
+}
+
+/// Returns the slots in which a database may have keys.
+pub(super) fn slots_of_database(db: Db) -> SlotSet {
+    db.slot().map_or_else(SlotSet::all, |slot| SlotSet::from_iter([slot]))
 }
 
 /// Returns false if the owners of all these slots confirm that they have no keys of a database.
@@ -68,8 +68,14 @@ async fn may_have_keys(shared: &ConnectionState, db: Db, mut slots: SlotSet) -> 
     let peers = shared.peers();
     let topology = shared.node.topology.view().version();
     let command = OwnedArgs::from_iter(["DBSIZE"]);
-    let count =
-        |slots| Gather { db, topology, slots, key_list_bytes_max: 0, command: command.clone() };
+    let count = |slots| Gather {
+        db,
+        topology,
+        slots,
+        hash_slots: None,
+        key_list_bytes_max: 0,
+        command: command.clone(),
+    };
     let parts = peers.ask_owners(&slots, peers.usual_deadline(), count).await;
     for part in parts.iter().flatten().filter(|part| part.result.count == 0) {
         slots.difference_with(&part.done);

@@ -3,12 +3,12 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Flags, Mode, PartialResult, Run};
+use annulet_commands::{Flags, Mode, PartialResult, Run, SlotSelection};
 use annulet_resp::{Error, Reply};
 use annulet_ring::SlotSet;
 use bytes::BytesMut;
 
-use super::cluster_flush::slots_to_flush;
+use super::cluster_flush::{slots_of_database, slots_to_flush};
 use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown};
 use crate::exec::gather::gather_local;
 use crate::exec::wait_reason::WaitReason;
@@ -29,6 +29,8 @@ const ITEMS_PER_STEP: usize = 1024;
 /// slots.
 struct GatherProgress {
     todo: SlotSet,
+    /// If set, only the keys of these hash slots count.
+    hash_slots: Option<SlotSet>,
     total: PartialResult,
     /// The most bytes of key names that KEYS accepts from one node in one attempt.
     key_list_bytes_max: u64,
@@ -74,18 +76,42 @@ pub(super) async fn run(
     shared: &ConnectionState,
     command: &OwnedCall,
 ) -> Result<PartialResult, Error> {
-    if let Run::Slots { check, .. } = command.head.spec.run {
-        check(command.args.as_args())?;
+    let RequestHead { spec, db, .. } = command.head;
+    let Run::Slots { check, selection, .. } = spec.run else {
+        unreachable!("it runs on all slots")
+    };
+    check(command.args.as_args())?;
+    let is_for_all = spec.flags.contains(Flags::ALL_DATABASES);
+    let mut slots = if is_for_all { SlotSet::all() } else { slots_of_database(db) };
+    let mut total = PartialResult::new();
+    if shared.mode == Mode::Cluster
+        && db.group().is_some()
+        && matches!(selection, SlotSelection::Occupied | SlotSelection::CountOnly)
+    {
+        // As in SCAN, each node shows the grouped keys of its hash slots. So a change of the group alters no node's reply.
+        slots.remove(db.own_slot());
+        let owned = shared.node.topology.view().slots_of(&shared.node.topology.me());
+        total = run_on(shared, command, SlotSet::from_iter([db.own_slot()]), Some(owned)).await?;
     }
-    let todo = slots_of(&command.head);
+    total.absorb(run_on(shared, command, slots, None).await?);
+    Ok(total)
+}
+
+/// Runs a command on the slots in `todo`. On the cluster port it skips those of other nodes, unless `hash_slots` is set.
+async fn run_on(
+    shared: &ConnectionState,
+    command: &OwnedCall,
+    todo: SlotSet,
+    hash_slots: Option<SlotSet>,
+) -> Result<PartialResult, Error> {
     let members = shared.node.topology.view().members().len();
     let owners = if shared.mode == Mode::Cluster { 1 } else { members };
     let key_list_bytes_max = shared.node.memory.budget.key_list_bytes_max(owners);
-    let mut rounds =
-        GatherProgress { todo, total: PartialResult::new(), key_list_bytes_max, stall: None };
-    let mut retry = Retry::new(&shared.node);
     // Cluster clients ask every node themselves.
-    let mut is_local = shared.mode == Mode::Cluster;
+    let mut is_local = shared.mode == Mode::Cluster && hash_slots.is_none();
+    let total = PartialResult::new();
+    let mut rounds = GatherProgress { todo, hash_slots, total, key_list_bytes_max, stall: None };
+    let mut retry = Retry::new(&shared.node);
     let flushed = match is_local && command.head.spec.is_flush() {
         true => Some(slots_to_flush(shared, &command.head).await?),
         false => None,
@@ -120,12 +146,6 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the slots on which the command has to run.
-fn slots_of(head: &RequestHead) -> SlotSet {
-    let only = head.db.slot().filter(|_| !head.spec.flags.contains(Flags::ALL_DATABASES));
-    only.map_or_else(SlotSet::all, |slot| SlotSet::from_iter([slot]))
-}
-
 /// Makes one attempt to run a command such as DBSIZE on the slots in `rounds.todo`, on the nodes that own them. Removes the finished
 /// slots from that set. Returns false if a slot has no owner, or its owner could not be reached.
 async fn round(
@@ -137,6 +157,7 @@ async fn round(
         db: command.head.db,
         topology,
         slots,
+        hash_slots: rounds.hash_slots.clone(),
         key_list_bytes_max: rounds.key_list_bytes_max,
         command: command.args.clone(),
     };
@@ -190,7 +211,7 @@ async fn gather(
     let head = command.head;
     let args = command.args.as_args();
     let mut closed = SlotSet::new();
-    let bytes_max = rounds.key_list_bytes_max;
+    let (hash_slots, bytes_max) = (rounds.hash_slots.as_ref(), rounds.key_list_bytes_max);
     let mut take = |part: crate::exec::gather::PartialGather| {
         rounds.total.absorb(part.gather);
         if shared.barrier.is_running.get() {
@@ -200,7 +221,8 @@ async fn gather(
         closed.union_with(&part.closed);
         rounds.stall = part.stall.or(rounds.stall);
     };
-    let rest = gather_local(&shared.node, &head.call(args), slots, bytes_max, &mut take).await;
+    let rest =
+        gather_local(&shared.node, &head.call(args), slots, hash_slots, bytes_max, &mut take).await;
     take(rest.map_err(|error| partial_failure(&head, error))?);
     Ok(closed)
 }

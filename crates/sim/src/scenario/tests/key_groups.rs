@@ -147,35 +147,19 @@ fn a_node_that_has_not_heard_of_the_commit_holds_back_only_the_moving_keys() {
 
 #[test]
 fn a_transaction_ends_if_its_node_was_no_member_during_a_change() {
-    let [_, _, _] = cluster::start();
+    let [_, _, _] = cluster::with().setting("forward-timeout-ms", "30000").start();
     let [home, entry, owner] = by_role();
-    let [outside, job] = [home.key(), job_on(owner)];
-    let tagged = format!("{{{outside}}}x");
-    let other_job =
-        (0..).map(|it| format!("q:y{it}")).find(|it| cluster::owner(it) == owner).unwrap();
-    let keys = [[&outside, &job], [&tagged, &other_job]];
-    let mut clients = [queue_increments(entry, &keys[0]), entry.connect()];
+    let keys = [&home.key(), &job_on(owner)];
+    let mut client = queue_increments(entry, &keys);
+    let first_step = exec_until(&mut client, entry, owner, "FWD");
     entry.isolate();
+    first_step.cut();
     wait_until("it has failed", || NAMENODE.log().contains("no other running copy"));
     entry.forget();
-    wait_until("the others have its slots", || home.call("DBSIZE").error_code().is_none());
-    clients[0].send("EXEC");
-    clients[1].send(["MSET", keys[1][0], "1", keys[1][1], "1"]);
     wait_until("the pattern is added", || NAMENODE.call(ADD).error_code().is_none());
     cluster::heal();
-    let healed = now();
-    for (client, keys) in clients.iter_mut().zip(keys) {
-        let reply = client.read();
-        assert!(now() - healed < Duration::from_secs(4), "{:?}", now() - healed);
-        let values = home.call(["MGET", keys[0], keys[1]]);
-        match reply.error_code() {
-            None => values.is(["1", "1"]),
-            Some(_) => {
-                reply.fails_with("was switched");
-                values.is([NIL, NIL]);
-            }
-        }
-    }
+    client.read().fails_with("was switched");
+    home.call(["MGET", keys[0], keys[1]]).is([NIL, NIL]);
 }
 
 #[test]
@@ -478,6 +462,16 @@ fn a_scan_from_node_to_node_finds_each_key_once_although_the_group_changes() {
             seen.sort();
             assert_eq!(seen, all);
         }
+    }
+}
+
+#[test]
+fn keys_and_dbsize_on_a_cluster_port_do_not_depend_on_the_group() {
+    let [a, _, _] = cluster::start();
+    let all = fill_both(a);
+    for change in [ADD, REMOVE] {
+        NAMENODE.call(change).is(JOBS as i64);
+        keys::assert_key_count(all.len());
     }
 }
 
