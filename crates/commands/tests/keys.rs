@@ -134,6 +134,16 @@ fn keys_that_are_named_twice_count_twice_unless_they_are_gone() {
 }
 
 #[test]
+fn dbsize_counts_each_key_once_if_a_sweep_ends_in_the_middle_of_a_slot() {
+    let mut server = Harness::new();
+    for number in 0..3000 {
+        server.run(&format!("SET {{tag}}{number} v"));
+    }
+    server.ends_sweep = true;
+    assert_eq!(server.text("DBSIZE"), ":3000\r\n");
+}
+
+#[test]
 fn databases_are_apart_and_flushed_apart() {
     check(
         &mut Harness::new(),

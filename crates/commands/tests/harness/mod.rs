@@ -32,6 +32,8 @@ pub(crate) struct Harness {
     pub(crate) maxmemory: u64,
     /// The temporary memory that one command may take, in bytes.
     pub(crate) temporary_bytes_max: u64,
+    /// Whether a command on all slots finds each slot in a sweep for hidden keys, which ends after the command's first step.
+    pub(crate) ends_sweep: bool,
     /// Random numbers drawn so far.
     randoms: u64,
 }
@@ -62,6 +64,7 @@ impl Harness {
             limits_cost: false,
             maxmemory: 0,
             temporary_bytes_max: u64::MAX,
+            ends_sweep: false,
             randoms: 0,
         }
     }
@@ -150,7 +153,7 @@ impl Harness {
                             random,
                             position,
                             represented_keys: 0,
-                            may_have_hidden_keys: false,
+                            may_have_hidden_keys: self.ends_sweep && position == 0,
                             hash_slots: None,
                             entries,
                         };

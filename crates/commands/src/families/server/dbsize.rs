@@ -29,7 +29,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    if cx.may_have_hidden_keys || cx.hash_slots.is_some() {
+    // A walk goes on to its end, even if the hidden keys have been swept meanwhile.
+    if cx.may_have_hidden_keys || cx.hash_slots.is_some() || cx.position > 0 {
         return cx.walk(|key, _| gather.count += i64::from(cx.covers(key)));
     }
     gather.count += cx.entries.len(cx.db) as i64;
