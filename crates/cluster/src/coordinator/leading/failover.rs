@@ -115,7 +115,6 @@ pub(super) fn fail_over(
         changed.insert(slot);
     }
     if promoted > 0 {
-        leader.cluster.observed.failover_ms = leader.cluster.last_tick_ms;
         leader.cluster.log_warning(format!(
             "{failed}: failover: the replicas of {promoted} slots are promoted"
         ));

@@ -292,9 +292,7 @@ impl Registrar<'_> {
             .cluster
             .takeovers
             .iter()
-            .filter(|(_, takeover)| {
-                takeover.is_predecessor_dead() && !self.awaits_former_owner(now_ms, takeover)
-            })
+            .filter(|(_, takeover)| takeover.is_predecessor_dead())
             .map(|(id, _)| id.clone())
             .collect();
         for id in concluded {
@@ -310,6 +308,10 @@ impl Registrar<'_> {
                 self.register(now_ms, link, registration);
             } else if let Some(reason) = data_loss_reason(self.cluster, self.phase, &registration) {
                 self.refuse(link, &registration.node, Refusal::DataLoss, reason);
+            } else if self.awaits_former_owner(now_ms, &old, &registration) {
+                // Meanwhile the failure detector lets the other slots of the old process fail over.
+                let reason = format!("slots have just failed over to {old}; waiting a moment");
+                self.refuse(link, &registration.node, Refusal::TryAgain, reason);
             } else if let Some(leader) = &mut self.phase.leader(self.cluster) {
                 remove_predecessor(leader, &registration);
                 self.admit(now_ms, link, &registration);
@@ -320,14 +322,13 @@ impl Registrar<'_> {
     /// Returns whether a new process has to wait, because it would empty a slot whose former owner may still have its node lease (R15).
     ///
     /// A failover need not wait for that lease, because the promoted replica holds the former owner back (R16). Its successor does not.
-    fn awaits_former_owner(&self, now_ms: u64, takeover: &IdTakeover) -> bool {
-        let IdTakeover { registration, old, .. } = takeover;
+    fn awaits_former_owner(&self, now_ms: u64, old: &NodeRef, new: &Registration) -> bool {
         // An earlier NameNode may have decided a failover just before this one took over.
         let failover_ms = self.cluster.observed.failover_ms.max(self.recovery.led_since_ms);
         let has_disk = self.cluster.member(old).is_some_and(|it| it.info.is_persistent);
         let is_last_copy = |it: &SlotRecord| it.failover > it.began && it.holders().eq([old]);
         now_ms < failover_ms + self.cluster.policy().node_timeout_ms
-            && (!has_disk || registration.accepts_loss_of(old))
+            && (!has_disk || new.accepts_loss_of(old))
             && !self.cluster.slots.slots_where(is_last_copy).is_empty()
     }
 

@@ -166,6 +166,7 @@ impl<'a> Leader<'a> {
     /// Makes an in-sync replica the owner of a slot. The former owner's copy is void.
     pub(crate) fn promote(&mut self, slot: Slot, replica: NodeRef) {
         self.begin_timeline();
+        self.cluster.observed.failover_ms = self.cluster.last_tick_ms;
         self.cluster.protect(&replica.id, ProtectedSlots::ALL);
         self.invalidate_plan();
         let epoch = self.next_epoch(slot);

@@ -139,10 +139,22 @@ fn a_promoted_slot_starts_empty_only_after_the_node_lease_of_its_former_owner() 
             world.restart_name_node();
             world.reconnect_all();
         }
+        let old = world.node("b");
         world.kill("b");
         world.start("b");
-        world.run(lease_ms);
+        world.run(lease_ms - 300);
+        world.connect("b");
+        world.run(TICK_MS);
+        assert_eq!(world.process("b").refusal(), Some(Refusal::TryAgain));
         assert!(world.emptied().is_empty());
+        // A new NameNode suspects no member at first.
+        if !restarts_name_node {
+            let held =
+                Slot::all().filter(|it| world.stored.slots[*it].holders().any(|it| *it == old));
+            assert_eq!(SlotSet::from_iter(held), slots, "its other slots have failed over");
+        }
+        world.run(lease_ms);
+        world.connect("b");
         world.let_go();
         world.settle();
         assert_eq!(world.emptied(), slots);
