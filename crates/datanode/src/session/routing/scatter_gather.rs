@@ -89,27 +89,29 @@ pub(super) async fn run(
         && matches!(selection, SlotSelection::Occupied | SlotSelection::CountOnly)
     {
         // As in SCAN, each node shows the grouped keys of its hash slots. So a change of the group alters no node's reply.
-        slots.remove(db.own_slot());
+        let group = SlotSet::from_iter([db.own_slot()]);
+        slots.difference_with(&group);
         let owned = shared.node.topology.view().slots_of(&shared.node.topology.me());
-        total = run_on(shared, command, SlotSet::from_iter([db.own_slot()]), Some(owned)).await?;
+        total = run_on(shared, command, group, Some(owned), total).await?;
     }
-    total.absorb(run_on(shared, command, slots, None).await?);
-    Ok(total)
+    run_on(shared, command, slots, None, total).await
 }
 
-/// Runs a command on the slots in `todo`. On the cluster port it skips those of other nodes, unless `hash_slots` is set.
+/// Runs a command on the slots in `todo`, and adds the result to `total`. On the cluster port it skips the slots of other nodes,
+/// unless `hash_slots` is set.
 async fn run_on(
     shared: &ConnectionState,
     command: &OwnedCall,
     todo: SlotSet,
     hash_slots: Option<SlotSet>,
+    total: PartialResult,
 ) -> Result<PartialResult, Error> {
     let members = shared.node.topology.view().members().len();
     let owners = if shared.mode == Mode::Cluster { 1 } else { members };
-    let key_list_bytes_max = shared.node.memory.budget.key_list_bytes_max(owners);
+    let bytes_max = shared.node.memory.budget.key_list_bytes_max(owners);
+    let key_list_bytes_max = bytes_max.saturating_sub(total.items_bytes() as u64);
     // Cluster clients ask every node themselves.
     let mut is_local = shared.mode == Mode::Cluster && hash_slots.is_none();
-    let total = PartialResult::new();
     let mut rounds = GatherProgress { todo, hash_slots, total, key_list_bytes_max, stall: None };
     let mut retry = Retry::new(&shared.node);
     let flushed = match is_local && command.head.spec.is_flush() {
