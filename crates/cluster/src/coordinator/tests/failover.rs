@@ -153,7 +153,7 @@ fn a_promoted_slot_starts_empty_only_after_the_node_lease_of_its_former_owner() 
                 Slot::all().filter(|it| world.stored.slots[*it].holders().any(|it| *it == old));
             assert_eq!(SlotSet::from_iter(held), slots, "its other slots have failed over");
         }
-        world.run(lease_ms);
+        world.run(5000);
         world.connect("b");
         world.let_go();
         world.settle();
