@@ -166,8 +166,13 @@ impl ModelNameNode {
             Input::Restart(n) => {
                 self.disconnect(n);
                 self.processes[n].inc.0 += NAMES.len() as u128;
-                self.connect(n);
-                self.pass(PROBE_INTERVAL_MS);
+                // Soon after a failover, the process has to try again (R15).
+                let deadline_ms = self.now_ms + 3 * self.view.policy().node_timeout_ms;
+                while !self.is_member(n) {
+                    assert!(self.now_ms < deadline_ms, "the new process is never accepted");
+                    self.connect(n);
+                    self.pass(PROBE_INTERVAL_MS);
+                }
             }
             Input::Forget(n) => {
                 self.step(Event::Forget { request, id: self.processes[n].id.clone() })
