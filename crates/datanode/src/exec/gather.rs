@@ -11,6 +11,7 @@ use annulet_resp::Error;
 use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, ServedCounts};
 use tokio::sync::MutexGuard;
+use tokio::time::timeout;
 
 use super::admission::{Refusal, admit, switched_error};
 use super::call::{Call, NotRun, no_replicas};
@@ -27,6 +28,7 @@ use crate::util::time_slice::TimeSlice;
 const PART_BYTES_MAX: usize = 1024 * 1024;
 /// How often `progress` is called at least, so that the caller knows that the command is at work, in milliseconds.
 const PROGRESS_INTERVAL_MS: u64 = 500;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(PROGRESS_INTERVAL_MS);
 
 /// The result of a cluster-wide command on this node.
 #[derive(Default)]
@@ -79,12 +81,15 @@ impl VisitPlan {
         call: &Call<'_>,
         selection: SlotSelection,
         slots: &SlotSet,
+        hash_slots: Option<&SlotSet>,
         hold: &mut Hold,
     ) -> Self {
         let plan = |counts: &ServedCounts<'_>, unavailable| {
             Self::from_counts(counts, call.db, selection, slots, unavailable)
         };
-        let uses_counts = selection != SlotSelection::All && !slots.is_empty();
+        // The key counts do not tell hash slots apart.
+        let uses_counts =
+            selection != SlotSelection::All && !slots.is_empty() && hash_slots.is_none();
         let plan = uses_counts.then(|| read_counts(node, call, hold, plan)).flatten();
         plan.unwrap_or_else(|| Self { to_visit: slots.clone(), ..Self::default() })
     }
@@ -155,7 +160,7 @@ async fn wait_for_turn<'n>(
 ) -> MutexGuard<'n, ()> {
     let mut turn = pin!(node.memory.keys_turn.lock());
     loop {
-        match tokio::time::timeout(Duration::from_millis(PROGRESS_INTERVAL_MS), &mut turn).await {
+        match timeout(PROGRESS_INTERVAL, &mut turn).await {
             Ok(turn) => return turn,
             Err(_) => progress(PartialGather::default()),
         }
@@ -189,10 +194,8 @@ pub(crate) async fn gather_local(
     let mut hold = Hold::default();
     let is_write = call.spec.is_write();
     let flush = (call.spec.is_flush() && !slots.is_empty()).then(|| FlushGuard { node });
-    // The key counts do not tell hash slots apart.
-    let selection = if hash_slots.is_some() { SlotSelection::All } else { selection };
     let VisitPlan { mut to_visit, counted, count, sample } =
-        VisitPlan::new(node, call, selection, slots, &mut hold);
+        VisitPlan::new(node, call, selection, slots, hash_slots, &mut hold);
     part.gather.count = count.cast_signed();
     part.done = if sample.is_none() { counted.clone() } else { SlotSet::new() };
     let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| to_visit.iter().next());
@@ -223,8 +226,7 @@ pub(crate) async fn gather_local(
                     next = None;
                 }
                 Err(_) if node.slots.busy.await_slot(slot) => {
-                    let interval = Duration::from_millis(PROGRESS_INTERVAL_MS);
-                    match tokio::time::timeout(interval, node.slots.until_not_busy(slot)).await {
+                    match timeout(PROGRESS_INTERVAL, node.slots.until_not_busy(slot)).await {
                         Ok(outcome) => outcome?,
                         Err(_) => progress(PartialGather::default()),
                     }

@@ -213,7 +213,8 @@ async fn gather(
     let head = command.head;
     let args = command.args.as_args();
     let mut closed = SlotSet::new();
-    let (hash_slots, bytes_max) = (rounds.hash_slots.as_ref(), rounds.key_list_bytes_max);
+    let hash_slots = rounds.hash_slots.as_ref();
+    let bytes_max = rounds.key_list_bytes_max;
     let mut take = |part: crate::exec::gather::PartialGather| {
         rounds.total.absorb(part.gather);
         if shared.barrier.is_running.get() {
