@@ -321,7 +321,8 @@ impl Registrar<'_> {
 
     /// Returns whether a new process has to wait, because it would empty a slot whose former owner may still have its node lease (R15).
     ///
-    /// A failover need not wait for that lease, because the promoted replica holds the former owner back (R16). Its successor does not.
+    /// A failover need not wait for that lease, because the promoted replica waits for the leases that it has granted (R16). A process
+    /// that restarts without the replica's data knows nothing of them.
     fn awaits_former_owner(&self, now_ms: u64, old: &NodeRef, new: &Registration) -> bool {
         // An earlier NameNode may have decided a failover just before this one took over.
         let failover_ms = self.cluster.observed.failover_ms.max(self.recovery.led_since_ms);
