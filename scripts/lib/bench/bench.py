@@ -51,6 +51,8 @@ class Bench:
     def _find(self, name):
         if name in ("annulet", "baseline"):
             return [programs.annulet(getattr(self._options, name))]
+        if name == "redis-rs":
+            return [programs.build("annulet-client", "compare")]
         if name == "twemproxy":
             return programs.from_debian("nutcracker", "nutcracker")
         if name == "redis-benchmark":

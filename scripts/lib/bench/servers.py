@@ -13,7 +13,8 @@ from . import load
 class Series:
     """What a row of a table or a line of the plot shows: a program in one set-up, such as `annulet-replica`.
 
-    The first word of the name is the program. With `is_baseline`, annulet is the binary of the option --baseline.
+    The first word of the name is the program, except in `redis-rs`.
+    With `is_baseline`, annulet is the binary of the option --baseline.
     """
 
     name: str
@@ -24,7 +25,7 @@ class Series:
 
     @property
     def program(self):
-        return "baseline" if self.is_baseline else self.name.partition("-")[0]
+        return "baseline" if self.is_baseline else self.name if self.name == "redis-rs" else self.name.partition("-")[0]
 
     @property
     def is_annulet(self):

@@ -8,7 +8,7 @@ import unittest
 
 from .. import ROOT, Unavailable, programs
 from ..processes import run
-from . import machine, main, report, summary
+from . import machine, main, report, summary, sweep_data
 from .bench import chosen_series
 from .parts import GROUPS, cpu, scaling
 from .results import Results, add_ratios
@@ -56,6 +56,21 @@ class CommandLine(unittest.TestCase):
         self.assertEqual(options.parts, [scaling])
         self.assertEqual(list(map(str, chosen_series(scaling, options))),
                          ["valkey", "annulet-cluster-client", "annulet-cluster-client (baseline)", "twemproxy"])
+
+
+class Sweep(unittest.TestCase):
+    def test_each_command_has_a_load_or_a_reason_to_have_none(self):
+        rows = re.findall(r"^\| ([A-Z][^|,]*) \| (?!\*No\.)", (ROOT / "docs/reference/commands.md").read_text(), re.MULTILINE)
+        covered = {" ".join(words[:length]) for load in sweep_data.loads() for words in load.templates for length in (1, 2)}
+        excused = sweep_data.commands_without_load()
+        self.assertGreater(len(rows), 300)
+        self.assertEqual([it for it in rows if it not in covered and not {it, it.split()[0]} & excused and not it.endswith(" HELP")], [],
+                         f"add a line for each of these commands to {sweep_data.LOADS_FILE}")
+        self.assertEqual(excused - set(rows), set(), "these commands are gone")
+
+    def test_requests_go_round_the_keys_and_then_to_the_next_member(self):
+        requests = sweep_data.Load("HGET hash:$k m$m ; PING", False).requests(sweep_data.LARGE, b"")
+        self.assertEqual(requests[65], b"*3\r\n$4\r\nHGET\r\n$6\r\nhash:1\r\n$2\r\nm1\r\n*1\r\n$4\r\nPING\r\n")
 
 
 class Docs(unittest.TestCase):
