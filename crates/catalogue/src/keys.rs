@@ -91,6 +91,7 @@ impl Keys {
             Self::Every { first, step } => {
                 KeyPositions::range(first.into(), len).every(step.into())
             }
+            Self::Counted(count) => counted(words, count.into(), 1),
             _ => self.searched(words),
         }
     }
@@ -118,9 +119,9 @@ impl Keys {
             | Self::At(_)
             | Self::Two(..)
             | Self::Every { .. }
+            | Self::Counted(_)
             | Self::Channels { .. } => KeyPositions::NONE,
             Self::AllButLast => KeyPositions::range(1, len.saturating_sub(1)),
-            Self::Counted(count) => counted(words, count.into(), 1),
             Self::CountedPairs => counted(words, 1, 2),
             Self::Into(destination) => KeyPositions::range(destination.into(), len),
             Self::IntoCounted => match counted(words, 2, 1) {

@@ -7,7 +7,7 @@
 //! 2. **Queued by slot** ([`connection::order`]), while later requests on other slots go on. A queued command later runs on this
 //!    node, is forwarded to the owner of its slot, is split between several owners, or is offloaded to a background thread
 //!    ([`routing`]).
-//! 3. **As a [barrier]**, which is a task during which no other request of the connection starts. Examples are BLPOP, SCAN, WAIT
+//! 3. **As a [barrier]**, which is a future during which no other request of the connection starts. Examples are BLPOP, SCAN, WAIT
 //!    and WATCH ([`commands`]).
 //!
 //! A connection that stays idle is [parked](parking), which frees most of its memory.
@@ -51,10 +51,9 @@ use annulet_resp::{Error, Limits, Reply, RequestParser};
 use bytes::BytesMut;
 
 pub(crate) use self::accept::ClientAcceptor;
-use self::batch::WorkerBuffers;
+use self::batch::{NextRequest, WorkerBuffers};
 use self::commands::{client_pause, tracking, user_refresh};
 use self::connection::Connection;
-use self::connection::features::Cork;
 use self::dispatch::RequestDispatcher;
 use self::large_request::LargeRequest;
 use self::parking::ParkedConnection;
@@ -81,7 +80,7 @@ const UNSENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const READ_AHEAD_DELAY_MS: u64 = 500;
 /// A closing connection is dropped when its client has read nothing of the remaining replies for this long.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection yields to the other connections on its thread after it has run this many batches of requests.
+/// A connection yields to the other connections on its thread after it has written the replies to this many batches of requests.
 const BATCHES_PER_TURN: usize = 4;
 /// A connection yields to the other connections on its thread after it has run requests for this many microseconds.
 const TURN_MICROS_MAX: u64 = 5000;
@@ -106,7 +105,7 @@ async fn serve_until_idle(
 ) -> Option<Box<ParkedConnection>> {
     let mut main_loop = ConnectionLoop::resume(acceptor, worker, *parked);
     main_loop.run().await;
-    if main_loop.is_parking {
+    if main_loop.phase == Phase::Parking {
         return Some(main_loop.park());
     }
     let connection = &mut main_loop.connection;
@@ -123,6 +122,33 @@ fn limits(session: &Session) -> Limits {
     if session.authenticated { Limits::default() } else { Limits::unauthenticated() }
 }
 
+/// Where a connection is in its life. A client that only has closed its sending side is still [`Open`](Self::Open).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Replies can reach the client.
+    Open,
+    /// The client has reset the TCP connection. Its writes still run, but no reply can reach it.
+    Reset,
+    /// The loop ends in order to [park](parking) the connection, which stays open.
+    Parking,
+}
+
+/// What a connection's loop does after it has run the requests that it could.
+enum LoopStep {
+    /// Lets the other connections of the thread run, and then goes on.
+    Yield,
+    /// Sleeps, because the client has sent a wrong password.
+    Delay,
+    /// [Waits](ConnectionLoop::wait) with these arguments. The connection ends if that takes longer than `limit`.
+    Wait { read: bool, delay: Option<Duration>, limit: Option<Duration> },
+    /// Closes the connection, which has sent its last reply.
+    Finish,
+    /// Closes the connection, whose buffers take too much memory.
+    Evict,
+    /// Ends without a further reply.
+    Drop,
+}
+
 /// The loop that reads the requests of one connection, runs them, and writes their replies.
 struct ConnectionLoop {
     connection: Connection,
@@ -134,27 +160,21 @@ struct ConnectionLoop {
     missing_bytes: usize,
     large_request: LargeRequest,
     counters: ConnectionCounters,
-    /// True if the next request has to wait for earlier requests of this connection.
-    must_wait: bool,
-    /// True if the next request could not start because the connection had too many unfinished commands or unsent replies.
-    full: bool,
+    phase: Phase,
+    /// What the latest batch has found out about the request behind it.
+    next: NextRequest,
+    /// The most requests that the next batch parses.
+    batch_len_max: usize,
     /// The number of request batches that this connection has run since it last yielded to the other connections on its thread.
     batches: usize,
     /// The size of the connection's buffers, as last reported to the registry of clients.
     usage: BufferUsage,
     /// Since when the socket has taken none of the unsent replies, in milliseconds since boot. It is `None` if all replies are sent.
     unread_since_ms: Option<u64>,
-    /// True once the client has reset the TCP connection, so that no reply can reach it.
-    is_reset: bool,
-    /// True if the current batch of requests needs no checks for ACL, the node lease, CLIENT PAUSE, MONITOR or CLIENT TRACKING, and so
-    /// skips [`RequestDispatcher::dispatch_slow_path`].
-    is_fast_path: bool,
     /// The time at which the connection is closed unless the client has authenticated, in milliseconds since boot.
     auth_deadline_ms: Option<u64>,
     /// The connection's cached copy of the setting `timeout`: the seconds after which an idle client is disconnected, or 0 for never.
     idle_timeout_s: u32,
-    /// True if the loop has ended in order to [park](parking) the connection, which stays open.
-    is_parking: bool,
 }
 
 impl ConnectionLoop {
@@ -162,82 +182,96 @@ impl ConnectionLoop {
     ///
     /// It borrows `self`, because a future that owned `self` would need room for two copies of it.
     async fn run(&mut self) {
-        loop {
-            // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
-            let buffers = Rc::clone(&self.buffers);
-            self.connection.socket.borrow_from(&mut buffers.borrow_mut().pool);
-            let worked = self.work(&mut buffers.borrow_mut());
-            self.connection.socket.return_to(&mut buffers.borrow_mut().pool);
-            self.count();
-            // This comes first, so that buffers which return to the worker do not count as this client's memory.
-            self.connection.shared.return_spare_buffers();
-            self.measure();
-            if self.connection.record.is_evicted() {
-                return self.close_evicted().await;
-            }
-            match worked {
-                Ok(true) => {
+        while self.phase != Phase::Parking {
+            match self.step() {
+                LoopStep::Yield => {
                     tokio::task::yield_now().await;
                     self.batches = 0;
-                    continue;
                 }
-                Ok(false) if !self.connection.shared.is_abandoned() => {}
-                Ok(false) | Err(_) => return,
-            }
-            if std::mem::take(&mut self.connection.session.slowed_down)
-                && !self.connection.session.closing
-            {
-                let delay_ms = self.connection.shared.node.settings.initial.auth_failure_delay_ms;
-                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-                continue;
-            }
-            let has_room = self.has_room();
-            let ending = self.connection.session.closing
-                || (self.connection.shared.has_hung_up() && !self.must_wait && has_room);
-            if ending && self.may_close() {
-                break;
-            }
-            if ending
-                && self.is_reset
-                && !self.connection.shared.has_written.get()
-                && !self.connection.shared.barrier.is_running.get()
-            {
-                // Only reads are left.
-                return;
-            }
-            let delay = self.read_ahead_delay();
-            let read = !self.connection.shared.has_hung_up()
-                && if ending { self.discard_input() } else { self.may_read(has_room, delay) };
-            let limit = match self.connection.shared.has_hung_up()
-                || ending && self.connection.shared.is_idle()
-            {
-                // A client that does not read its last replies is gone. So is, most likely, one that has closed its
-                // sending side while a command runs for long.
-                true => Some(LAST_REPLIES_TIMEOUT),
-                false => self.auth_time_left().or_else(|| self.idle_timeout()),
-            };
-            let waited = match limit {
-                None => self.wait(read, delay).await,
-                Some(Duration::ZERO) => return,
-                Some(limit) => match tokio::time::timeout(limit, self.wait(read, delay)).await {
-                    Ok(waited) => waited,
-                    Err(_) => return,
-                },
-            };
-            match waited {
-                Ok(IoOutcome::Progress) if self.is_parking => return,
-                Ok(IoOutcome::Progress) => {}
-                // Requests before the end are still answered.
-                Ok(IoOutcome::Closed) => self.connection.shared.hang_up(),
-                // A client that closes with unread replies resets the connection.
-                Err(_) if self.has_writes_left() && self.connection.shared.may_outlive_client() => {
-                    self.is_reset = true;
-                    self.connection.shared.hang_up();
+                LoopStep::Delay => {
+                    let settings = &self.connection.shared.node.settings.initial;
+                    tokio::time::sleep(Duration::from_millis(settings.auth_failure_delay_ms)).await;
                 }
-                Err(_) => return,
+                LoopStep::Wait { read, delay, limit } => {
+                    let waited = match limit {
+                        None => self.wait(read, delay).await,
+                        Some(limit) => {
+                            let waited = tokio::time::timeout(limit, self.wait(read, delay)).await;
+                            let Ok(waited) = waited else { return };
+                            waited
+                        }
+                    };
+                    match waited {
+                        Ok(IoOutcome::Progress) => {}
+                        // Requests before the end are still answered.
+                        Ok(IoOutcome::Closed) => self.connection.shared.hang_up(),
+                        // A client that closes with unread replies resets the connection.
+                        Err(_)
+                            if self.has_writes_left()
+                                && self.connection.shared.may_outlive_client() =>
+                        {
+                            self.phase = Phase::Reset;
+                            self.connection.shared.hang_up();
+                        }
+                        Err(_) => return,
+                    }
+                }
+                LoopStep::Finish => return self.finish().await,
+                LoopStep::Evict => return self.close_evicted().await,
+                LoopStep::Drop => return,
             }
         }
-        self.finish().await;
+    }
+
+    /// Runs the requests that have arrived, writes their replies, and decides what the loop does next.
+    #[inline]
+    fn step(&mut self) -> LoopStep {
+        // No other task runs on this thread meanwhile, so this connection can use the worker's buffers.
+        let buffers = Rc::clone(&self.buffers);
+        let buffers = &mut *buffers.borrow_mut();
+        self.connection.socket.borrow_from(&mut buffers.pool);
+        let worked = self.work(buffers);
+        self.connection.socket.return_to(&mut buffers.pool);
+        self.count();
+        // This comes first, so that buffers which return to the worker do not count as this client's memory.
+        self.connection.shared.return_spare_buffers();
+        self.measure();
+        match worked {
+            _ if self.connection.record.is_evicted() => return LoopStep::Evict,
+            Err(_) => return LoopStep::Drop,
+            Ok(()) if self.next.can_start() => return LoopStep::Yield,
+            Ok(()) if self.connection.shared.is_abandoned() => return LoopStep::Drop,
+            Ok(()) => {}
+        }
+        let session = &mut self.connection.session;
+        if std::mem::take(&mut session.slowed_down) && !session.closing {
+            return LoopStep::Delay;
+        }
+        let has_room = self.has_room();
+        let shared = &self.connection.shared;
+        let has_hung_up = shared.has_hung_up();
+        let is_ending = self.connection.session.closing
+            || has_hung_up && has_room && self.next != NextRequest::BehindEarlier;
+        if is_ending && self.may_close() {
+            return LoopStep::Finish;
+        }
+        let has_only_reads = || !shared.has_written.get() && !shared.barrier.is_running.get();
+        if is_ending && self.phase == Phase::Reset && has_only_reads() {
+            return LoopStep::Drop;
+        }
+        // A client that does not read its last replies is gone. So is, most likely, one that has closed its sending side while a
+        // command runs for long.
+        let limit = match has_hung_up || is_ending && shared.is_idle() {
+            true => Some(LAST_REPLIES_TIMEOUT),
+            false => self.auth_time_left().or_else(|| self.idle_timeout()),
+        };
+        if limit == Some(Duration::ZERO) {
+            return LoopStep::Drop;
+        }
+        let delay = self.read_ahead_delay();
+        let read = !has_hung_up
+            && if is_ending { self.discard_input() } else { self.may_read(has_room, delay) };
+        LoopStep::Wait { read, delay, limit }
     }
 
     /// Returns whether a client whose connection has failed may have sent writes that should still run. Returns false if replies are
@@ -395,7 +429,7 @@ impl ConnectionLoop {
                 return Poll::Ready(Ok(IoOutcome::Progress));
             }
             if self.connection.record.may_park() && self.can_park() {
-                self.is_parking = true;
+                self.phase = Phase::Parking;
                 return Poll::Ready(Ok(IoOutcome::Progress));
             }
         }
@@ -422,7 +456,7 @@ impl ConnectionLoop {
 
     /// Returns whether the socket should be read now. Within limits, requests are read even while they cannot start.
     fn may_read(&self, has_room: bool, delay: Option<Duration>) -> bool {
-        if has_room && !self.must_wait {
+        if has_room && self.next != NextRequest::BehindEarlier {
             return true;
         }
         if self.connection.shared.blocking.is_blocked.get() {
@@ -505,66 +539,48 @@ impl ConnectionLoop {
         self.finish().await;
     }
 
-    /// Runs the requests in the input buffer batch by batch, and writes their replies. Returns true if work is left, but the
-    /// connection must first yield to the other connections on its thread.
-    fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
-        self.must_wait = false;
+    /// Runs the requests in the input buffer batch by batch, and writes their replies. If the next request
+    /// [can start](NextRequest::can_start) afterwards, the connection must first yield to the other connections on its thread.
+    fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<()> {
         // No request may run behind a blocking command that was cancelled without a reply.
         self.connection.session.closing |= self.connection.record.is_closing();
         if self.connection.shared.held_count.get() > 0 {
             self.connection.shared.release_held();
         }
+        self.next = NextRequest::Ready;
         let mut began_micros = None;
         // The socket may have more once the input is used up.
-        while self.batches < BATCHES_PER_TURN {
+        while self.next == NextRequest::Ready && self.batches < BATCHES_PER_TURN {
             self.batches += 1;
             let had_backlog = self.connection.socket.unsent_bytes() > 0;
-            if user_refresh::is_user_stale(&self.connection) {
-                let RequestDispatcher { subscriber, transaction, .. } = &mut self.dispatcher;
-                user_refresh::refresh_user(&mut self.connection, subscriber, transaction);
-            }
-            self.dispatcher.subscriber.take_messages(&mut self.connection);
-            let has_invalidations = tracking::has_invalidations(&self.connection);
-            if has_invalidations {
-                tracking::take_invalidations(&mut self.connection);
-            }
-            let more = self.run_batch(buffers);
-            let now_micros = self.connection.session.active_at_micros;
-            let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));
-            start::start_queued(&self.connection.shared, self.connection.socket.unsent_bytes());
-            if self.connection.shared.output.cork.get() == Cork::Off
-                || !self.keeps_cork(more || has_invalidations)
-            {
-                let mut replies = self.connection.shared.replies.borrow_mut();
-                replies.drain_into(&mut self.connection.socket.output);
-            }
+            self.next = self.run_batches(buffers);
             if let Err(error) = self.connection.socket.write_ready() {
                 if had_backlog || !matches!(error.kind(), BrokenPipe | ConnectionReset) {
                     return Err(error);
                 }
                 // The client is gone. Its requests run on, until a read finds the end of the connection.
-                self.is_reset = true;
+                self.phase = Phase::Reset;
                 self.connection.socket.discard_output();
             }
             self.dispatcher.tracker.after_write(&self.connection);
-            start::resume_after_write(
-                &self.connection.shared,
-                self.connection.socket.unsent_bytes(),
-            );
-            if self.is_reset && !self.connection.shared.may_outlive_client() {
+            let shared = &self.connection.shared;
+            start::resume_after_write(shared, self.connection.socket.unsent_bytes());
+            if self.phase == Phase::Reset && !shared.may_outlive_client() {
                 return Err(ConnectionReset.into());
             }
-            // The request that the next one waits for may have ended at once; then nothing else would wake this task.
-            let released = self.must_wait && self.connection.shared.is_idle();
-            self.must_wait &= !released;
-            let has_room_again = std::mem::take(&mut self.full) && self.has_room();
-            match more || released || has_room_again {
-                false => return Ok(false),
-                true if took_micros > TURN_MICROS_MAX => break,
-                true => {}
+            // The obstacle may have ended at once. Then nothing else would wake this task.
+            if self.next == NextRequest::BehindEarlier && shared.is_idle()
+                || self.next == NextRequest::WithoutRoom && self.has_room()
+            {
+                self.next = NextRequest::Ready;
+            }
+            let now_micros = self.connection.session.active_at_micros;
+            if now_micros.saturating_sub(*began_micros.get_or_insert(now_micros)) > TURN_MICROS_MAX
+            {
+                break;
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Adds the connection's counters to the node's statistics, and updates the fields that CLIENT LIST shows.

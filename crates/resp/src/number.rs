@@ -2,16 +2,20 @@
 
 /// Reads a 64-bit integer. `None` unless it is in canonical form: no sign but `-`, no leading zeros, no `-0`, no
 /// spaces. Lengths on the wire and arguments of commands (`INCRBY`, `EXPIRE`) follow these rules.
+#[inline]
 pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
+    match bytes {
+        [digit @ b'0'..=b'9'] => Some(i64::from(digit - b'0')),
+        _ => parse_long_integer(bytes),
+    }
+}
+
+fn parse_long_integer(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
-    match digits {
-        [b'0'] if !negative => return Some(0),
-        [b'1'..=b'9', ..] => {}
-        _ => return None,
-    }
+    let [b'1'..=b'9', ..] = digits else { return None };
     // Sums up negative digits, since `i64::MIN` has no positive counterpart.
     let mut value: i64 = 0;
     for byte in digits {

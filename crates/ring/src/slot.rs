@@ -78,32 +78,30 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 
 /// Returns the CRC16 in its XMODEM form: polynomial 0x1021, start value 0, no reflection.
 ///
-/// It takes four bytes at a time: the remainder of a sum is the sum of the remainders, so that there is a table for
-/// each of the four positions.
+/// It takes eight bytes at a time: the remainder of a sum is the sum of the remainders, so that there is a table for
+/// each of the eight positions.
 #[inline]
 fn crc16(bytes: &[u8]) -> u16 {
-    let (fours, rest) = bytes.as_chunks::<4>();
-    let crc = fours.iter().fold(0, |crc: u16, &[a, b, c, d]| {
-        let [high, low] = crc.to_be_bytes();
-        CRC16_TABLES[3][(a ^ high) as usize]
-            ^ CRC16_TABLES[2][(b ^ low) as usize]
-            ^ CRC16_TABLES[1][c as usize]
-            ^ CRC16_TABLES[0][d as usize]
+    let (eights, rest) = bytes.as_chunks::<8>();
+    let crc = eights.iter().fold(0, |crc, &[a, b, c, d, e, f, g, h]| {
+        let [high, low] = u16::to_be_bytes(crc);
+        let bytes = [h, g, f, e, d, c, b ^ low, a ^ high].into_iter();
+        bytes.zip(&CRC16_TABLES).fold(0, |crc, (byte, table)| crc ^ table[usize::from(byte)])
     });
     rest.iter()
         .fold(crc, |crc, &byte| (crc << 8) ^ CRC16_TABLES[0][((crc >> 8) as u8 ^ byte) as usize])
 }
 
 /// `CRC16_TABLES[n][byte]`: the remainder of the byte with `n` zero bytes behind it.
-static CRC16_TABLES: [[u16; 256]; 4] = crc16_tables();
+static CRC16_TABLES: [[u16; 256]; 8] = crc16_tables();
 
-const fn crc16_tables() -> [[u16; 256]; 4] {
-    let mut tables = [[0; 256]; 4];
+const fn crc16_tables() -> [[u16; 256]; 8] {
+    let mut tables = [[0; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut shift = 0;
-        while shift < 32 {
+        while shift < 64 {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
             shift += 1;
             if shift % 8 == 0 {

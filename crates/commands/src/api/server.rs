@@ -106,6 +106,11 @@ pub trait Server {
     /// Returns the latest entries of the slow log, at most `count_max`, the latest first.
     fn slow_commands(&self, count_max: usize) -> Vec<SlowLogEntry>;
 
+    /// Returns the number of entries in the slow log.
+    fn slow_log_len(&self) -> usize {
+        self.slow_commands(usize::MAX).len()
+    }
+
     /// Removes all entries of the slow log.
     fn reset_slow_log(&self);
 

@@ -76,7 +76,8 @@ pub enum Run {
     Session(SessionRun),
     /// Runs like `Session`, but the DataNode adds steps of its own before or after the function, or replaces the function.
     Node(NodeCommand, SessionRun),
-    /// Runs on the slot of its keys. With keys of several slots, it runs as an interactive transaction.
+    /// Runs on the slot of its keys. With keys of several slots, it runs as an interactive transaction, unless one node can
+    /// change them all at once.
     Keys(KeysRun),
     /// Keys in any slots. The caller may split the command by owner (each key with the arguments up to the next one), run each
     /// part, and merge the replies. On one slot it runs like `Keys`.
@@ -299,12 +300,17 @@ impl Spec {
         }
     }
 
-    /// Returns whether a request cannot be sent as it is to the owner of one slot, because it may use keys outside that slot.
-    pub fn needs_plan(&self, args: Args<'_>, db: Db) -> bool {
-        let mut slots = self.keys.positions(args).map(|at| db.slot_of(args.at(at)));
+    /// Returns whether a request may use keys that are none of its [key arguments](Self::keys): by a pattern, or in another database.
+    pub fn may_name_other_keys(&self, args: Args<'_>) -> bool {
         self.flags.intersects(Flags::MOVES_TO_DATABASE.and(Flags::SORTS))
             // Only the option DB makes COPY this long.
             || self.flags.contains(Flags::COPIES_TO_DATABASE) && args.len() > 4
+    }
+
+    /// Returns whether a request cannot be sent as it is to the owner of one slot, because it may use keys outside that slot.
+    pub fn needs_plan(&self, args: Args<'_>, db: Db) -> bool {
+        let mut slots = self.keys.positions(args).map(|at| db.slot_of(args.at(at)));
+        self.may_name_other_keys(args)
             || matches!(self.run, Run::Slots { .. } | Run::Scan)
             || slots.len() > 1 && slots.next().is_some_and(|first| slots.any(|it| it != first))
     }

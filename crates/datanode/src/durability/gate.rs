@@ -52,6 +52,8 @@ pub(crate) struct GateRegistration {
     wake_count: u64,
     /// The stream whose acknowledgement has last woken the task, or 0 if it was another event.
     woken_by: Option<Arc<AtomicU64>>,
+    /// The waker that the gate has got. A future gets another one when it moves to a task of its own.
+    waker: Option<Waker>,
 }
 
 impl GateRegistration {
@@ -148,7 +150,10 @@ impl ReplyGate {
     ) -> Verdict {
         let mut state = self.lock();
         // A task that was woken may find its ticket pending again, for example if a silent replica has answered meanwhile.
-        if registration.wake_count == state.wake_count && registration.ticket == *ticket {
+        if registration.wake_count == state.wake_count
+            && registration.ticket == *ticket
+            && registration.waker.as_ref().is_some_and(|it| it.will_wake(context.waker()))
+        {
             return state.gate.check(ticket);
         }
         let verdict = state.gate.check_or_wait(ticket, || {
@@ -156,6 +161,7 @@ impl ReplyGate {
         });
         if verdict.is_pending() {
             (registration.ticket, registration.wake_count) = (ticket.clone(), state.wake_count);
+            registration.waker = Some(context.waker().clone());
         }
         verdict
     }

@@ -9,9 +9,7 @@ use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, e
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
-use super::call::{
-    Call, NotRun, changes_only_watchers, disk_error, has_key, needs_commit, no_replicas,
-};
+use super::call::{Call, NotRun, changes_only_watchers, disk_error, has_key, no_replicas};
 use super::key_locks::{self, LockRefusal};
 use super::locked_slots::LockedSlots;
 use super::oom_advice::OomAdvice;
@@ -327,7 +325,7 @@ fn lock_all<'n>(
     if slots.len() > 1 && guards.iter().any(SlotLock::has_change_records) {
         match call.step {
             Some(Step::Decide { .. }) => return Err(Refusal::Step(StepRefusal::NeedsIntents)),
-            None if needs_commit(call.spec) => {
+            None if call.spec.is_write() && !changes_only_watchers(call.spec) => {
                 return Err(Refusal::NotRun(NotRun::NotOwner));
             }
             _ => {}

@@ -329,25 +329,24 @@ impl<'n> Invocation<'n> {
         let mut keys = call.keys();
         // The microseconds of the clock serve as a random number.
         let key = keys.nth((began_nanos >> 10) as usize % keys.len().max(1));
-        if let Some(slot) = key.map(|key| call.db.slot_of(key)).or_else(|| call.db.slot()) {
-            let request_bytes: usize = call.args.iter().map(<[u8]>::len).sum();
-            stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
-            if let Some(key) = key {
-                stats.sample_key(slot, call.db, key, self.report.timing.weight, began_nanos);
-                stats.group_samples.add_call(call.spec, call.db, key, self.report.timing.weight);
-                self.node.memory.analysis.sample_command(call.db, key, self.report.timing);
-                if !call.spec.is_write() || call.spec.runs_other_commands() {
-                    let all = context.hits().saturating_add(context.misses());
-                    // The keys of a command such as MGET may have different prefixes.
-                    let lookups = match call.keys().len() > 1 && !call.spec.runs_other_commands() {
-                        true if context.has_key(key) => (all, 0),
-                        true => (0, all),
-                        false => (context.hits(), context.misses()),
-                    };
-                    let calls = self.report.timing.weight;
-                    self.node.memory.analysis.sample_read(call.db, key, lookups, calls);
-                }
-            }
+        let Some(slot) = key.map(|key| call.db.slot_of(key)).or_else(|| call.db.slot()) else {
+            return;
+        };
+        let request_bytes: usize = call.args.iter().map(<[u8]>::len).sum();
+        stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
+        let Some((key, timing)) = key.zip(self.report.timing.thinned(began_nanos)) else { return };
+        stats.sample_key(slot, call.db, key, timing.weight, began_nanos);
+        stats.group_samples.add_call(call.spec, call.db, key, timing.weight);
+        self.node.memory.analysis.sample_command(call.db, key, timing);
+        if !call.spec.is_write() || call.spec.runs_other_commands() {
+            let all = context.hits().saturating_add(context.misses());
+            // The keys of a command such as MGET may have different prefixes.
+            let lookups = match call.keys().len() > 1 && !call.spec.runs_other_commands() {
+                true if context.has_key(key) => (all, 0),
+                true => (0, all),
+                false => (context.hits(), context.misses()),
+            };
+            self.node.memory.analysis.sample_read(call.db, key, lookups, timing.weight);
         }
     }
 

@@ -199,6 +199,10 @@ impl Server for ServerView<'_> {
         self.node.stats.slow_log.latest(count_max)
     }
 
+    fn slow_log_len(&self) -> usize {
+        self.node.stats.slow_log.len()
+    }
+
     fn reset_slow_log(&self) {
         self.node.stats.slow_log.clear();
     }

@@ -1,17 +1,19 @@
-//! Runs a command as a barrier. A barrier is a task of its own, and no further request of the connection starts until it has
-//! ended.
+//! Runs a command as a barrier. A barrier is a future, and no further request of the connection starts until it has ended.
+//! The connection's loop polls it first, and it becomes a task of its own only if it has to wait.
 //!
 //! Commands that wait, or that ask other nodes in several steps, run in this way. Their code can then use `.await` freely, and
 //! does not have to consider later requests of the same connection.
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::task::{Context, Waker};
 
 use annulet_commands::{NodeCommand, Run};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply};
 use bytes::BytesMut;
 
+use super::connection::Connection;
 use super::connection::replies::ReplyIndex;
 use super::connection::request::Request;
 use super::connection::state::{ConnectionState, is_rejection};
@@ -32,7 +34,7 @@ pub(crate) struct BarrierCommand {
     pub(super) report: RefCell<CallReport>,
 }
 
-/// Runs a command in a task of its own, and records it in the statistics. The connection starts no later request until the task ends.
+/// Runs a command as a barrier, which [starts](start) after the current batch, and records it in the statistics.
 ///
 /// The closure `run` writes the reply. It may send a long reply in parts with [`ConnectionState::send_part`].
 pub(super) fn spawn<F>(shared: &Rc<ConnectionState>, request: Request<'_>, run: F)
@@ -48,7 +50,7 @@ where
         reply_index,
         report: RefCell::default(),
     };
-    // The flag is set before the task exists, so the loop already sees it at the next request of the same batch.
+    // The flag is set before the future runs, so the loop already sees it at the next request of the same batch.
     shared.barrier.is_running.set(true);
     shared.barrier.is_writing.set(head.spec.is_write());
     shared.barrier.uses_keys.set(!matches!(
@@ -61,8 +63,9 @@ where
     shared.barrier.waits_on_purpose.set(is_wait || is_blocking);
     shared.set_barrier_bytes(command.args.memory_bytes());
     shared.count();
+    let unstarted = &shared.barrier.unstarted;
     let shared = Rc::clone(shared);
-    tokio::task::spawn_local(async move {
+    unstarted.set(Some(Box::pin(async move {
         let mut out = BytesMut::new();
         let began = clock::monotonic_nanos();
         // A change that is made in several steps goes on when the client leaves. Otherwise it would stay half applied.
@@ -116,7 +119,26 @@ where
         shared.set_barrier_bytes(0);
         shared.count();
         shared.wake.raise();
-    });
+    })));
+}
+
+/// Starts the barrier command of the batch that has just run, if it has one. Returns true if that command has finished without waiting.
+///
+/// The waker of these polls wakes nothing. No wake-up is lost, because a new task is polled at once, with its own waker.
+#[inline]
+pub(super) fn start(connection: &mut Connection) -> bool {
+    let Some(mut future) = connection.shared.barrier.unstarted.take() else { return false };
+    // CLIENT LIST shows the command of a client as soon as that is blocked.
+    connection.update_record();
+    while future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        let Some(callback) = connection.shared.barrier.callback.take() else {
+            tokio::task::spawn_local(future);
+            return false;
+        };
+        callback(connection);
+    }
+    connection.shared.finish_runs();
+    true
 }
 
 /// Keeps the connection from starting further requests until the async closure `wait` has finished in a new task. No reply is written.

@@ -18,18 +18,21 @@ use annulet_ring::Slot;
 use annulet_store::KeyHash;
 use bytes::BytesMut;
 
-use super::ConnectionLoop;
+use super::commands::{tracking, user_refresh};
 use super::connection::Connection;
 use super::connection::features::{CORKED_BYTES_MAX, Cork};
 use super::connection::latency::{FinishedRuns, RequestRun};
 use super::connection::request::{BatchFlow, Request};
+use super::dispatch::RequestDispatcher;
+use super::routing::start;
+use super::{ConnectionLoop, Phase, barrier};
 use crate::exec::run;
 use crate::node::Node;
 use crate::util::socket::{self, BufferPool};
 
 /// At most this many pipelined requests are parsed and run as one batch. The limit lets the first replies of a long pipeline leave
 /// early.
-const BATCH_REQUESTS_MAX: usize = 64;
+pub(super) const BATCH_REQUESTS_MAX: usize = 64;
 
 /// A batch of pipelined requests is cut short after this many microseconds, so that the other connections on the thread can run.
 const BATCH_MICROS_MAX: u64 = 500;
@@ -76,6 +79,27 @@ impl ParsedRequest {
     }
 }
 
+/// The state of a connection's first request that has not started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NextRequest {
+    /// The request has not arrived whole, or the connection starts no request for now.
+    Missing,
+    /// The request may have arrived, and could start.
+    Ready,
+    /// The request could start, but the other connections of the thread get their turn first.
+    AfterOthers,
+    /// The request has to wait for earlier requests of its connection.
+    BehindEarlier,
+    /// The connection has too many unfinished commands or unsent replies.
+    WithoutRoom,
+}
+
+impl NextRequest {
+    pub(super) fn can_start(self) -> bool {
+        matches!(self, Self::Ready | Self::AfterOthers)
+    }
+}
+
 /// The reason why the parser stopped adding pipelined requests to a batch.
 enum BatchEnd {
     /// The batch is full, or its last request may change how the next one has to be parsed, as AUTH does.
@@ -100,18 +124,56 @@ fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
 }
 
 impl ConnectionLoop {
-    /// Runs at most one batch of requests from the input buffer. Returns true if the buffer may hold more requests that can run
-    /// now.
-    pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
+    /// Runs the requests whose replies leave with one write. That is one batch, or several short ones: a command such as SELECT or
+    /// WATCH ends its batch, and a write would cost far more than that command.
+    pub(super) fn run_batches(&mut self, buffers: &mut WorkerBuffers) -> NextRequest {
+        let first = self.counters.commands;
+        let mut began_micros = None;
+        loop {
+            if user_refresh::is_user_stale(&self.connection) {
+                let RequestDispatcher { subscriber, transaction, .. } = &mut self.dispatcher;
+                user_refresh::refresh_user(&mut self.connection, subscriber, transaction);
+            }
+            self.dispatcher.subscriber.take_messages(&mut self.connection);
+            let has_invalidations = tracking::has_invalidations(&self.connection);
+            if has_invalidations {
+                tracking::take_invalidations(&mut self.connection);
+            }
+            let before = self.counters.commands;
+            let mut next = self.run_batch(buffers);
+            start::start_queued(&self.connection.shared, self.connection.socket.unsent_bytes());
+            if barrier::start(&mut self.connection) && next == NextRequest::BehindEarlier {
+                next = NextRequest::Ready;
+            }
+            if self.connection.shared.output.cork.get() == Cork::Off
+                || !self.keeps_cork(next.can_start() || has_invalidations)
+            {
+                let mut replies = self.connection.shared.replies.borrow_mut();
+                replies.drain_into(&mut self.connection.socket.output);
+            }
+            let began_micros =
+                *began_micros.get_or_insert(self.connection.session.active_at_micros);
+            if next != NextRequest::Ready
+                || self.counters.commands == before
+                || self.counters.commands - first >= BATCH_REQUESTS_MAX as u64
+                || self.connection.socket.unsent_bytes() >= LONG_BYTES_MIN
+            {
+                return next;
+            } else if clock::unix_micros().abs_diff(began_micros) >= BATCH_MICROS_MAX {
+                return NextRequest::AfterOthers;
+            }
+        }
+    }
+
+    /// Runs at most one batch of requests from the input buffer.
+    fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> NextRequest {
         self.time_input();
-        if self.connection.session.closing
-            || self.connection.session.slowed_down
-            || self.must_stop()
-        {
+        let is_delayed = self.connection.session.slowed_down.then_some(NextRequest::Missing);
+        if let Some(next) = is_delayed.or_else(|| self.obstacle()) {
             if let Some(callback) = self.connection.shared.barrier.callback.take() {
                 callback(&mut self.connection);
             }
-            return false;
+            return next;
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
@@ -129,19 +191,23 @@ impl ConnectionLoop {
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
         let mut used_bytes = 0;
         let mut ran = 0;
-        let mut is_over = false;
+        let mut next = NextRequest::Missing;
         let unsent_bytes = self.connection.socket.unsent_bytes();
-        // The choice of path holds for the whole batch, because a request that changes the user ends its batch.
+        // These checks hold for the whole batch, because a request that changes the user ends its batch.
         let authenticated = self.connection.session.authenticated;
-        self.is_fast_path =
+        self.dispatcher.is_fast_path =
             !is_paused && self.dispatcher.allows_fast_path(&self.connection, &node, now_micros);
-        let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
+        let first_pop =
+            (self.phase == Phase::Reset).then(|| skip_reads(&mut buffers.requests)).flatten();
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         let mut run_spec = runnable.first().and_then(|it| it.spec);
         let mut run_start = 0;
         for (index, request) in runnable.iter().enumerate() {
             // For the first request this was checked by the caller.
-            if index > 0 && (self.connection.session.closing || self.must_stop()) {
+            if index > 0
+                && let Some(obstacle) = self.obstacle()
+            {
+                next = obstacle;
                 break;
             }
             if request.spec.map(std::ptr::from_ref) != run_spec.map(std::ptr::from_ref) {
@@ -154,7 +220,7 @@ impl ConnectionLoop {
             if self.answer(&node, request, args, encoded, (now_micros, index + 1 < runnable.len()))
                 == BatchFlow::Hold
             {
-                self.must_wait = true;
+                next = NextRequest::BehindEarlier;
                 break;
             }
             used_bytes += request.length;
@@ -164,11 +230,8 @@ impl ConnectionLoop {
             {
                 continue;
             }
-            let took_micros = clock::unix_micros().abs_diff(now_micros);
-            if took_micros >= BATCH_MICROS_MAX {
-                // Other connections get their turn before the next request.
-                self.batches = super::BATCHES_PER_TURN;
-                is_over = true;
+            if clock::unix_micros().abs_diff(now_micros) >= BATCH_MICROS_MAX {
+                next = NextRequest::AfterOthers;
                 break;
             }
         }
@@ -190,13 +253,22 @@ impl ConnectionLoop {
             self.counters.commands += ran as u64;
             self.connection.session.active_at_micros = now_micros;
         }
-        let more = if all_ran { self.after_batch(end, &mut input) } else { is_over };
+        // The requests behind a slow command or a barrier are parsed again, so few are parsed while such commands follow each other.
+        self.batch_len_max = match next {
+            _ if is_read_out => BATCH_REQUESTS_MAX,
+            NextRequest::AfterOthers => ran,
+            _ if self.connection.shared.barrier.is_running.get() => ran.max(1),
+            _ => BATCH_REQUESTS_MAX.min(2 * self.batch_len_max),
+        };
+        if all_ran && self.after_batch(end, &mut input) && next == NextRequest::Missing {
+            next = NextRequest::Ready;
+        }
         if !all_ran || self.connection.session.authenticated != authenticated {
             // The parser is ahead of the first request that is left, or has to use other limits.
             self.parser = RequestParser::new(super::limits(&self.connection.session));
         }
         self.connection.socket.input = input;
-        more
+        next
     }
 
     /// Notes when the requests in the input were read. Time that the client itself causes does not count as latency.
@@ -234,13 +306,12 @@ impl ConnectionLoop {
     /// Decides after a batch whether the connection is [corked](Cork), so that its ready replies wait for the responses of other nodes.
     /// `must_send` is true if the caller has a reason to send the replies now.
     #[inline(never)]
-    pub(super) fn keeps_cork(&mut self, must_send: bool) -> bool {
+    fn keeps_cork(&mut self, must_send: bool) -> bool {
         let Connection { shared, socket, .. } = &mut self.connection;
         let mut replies = shared.replies.borrow_mut();
-        // Messages go through the same buffers as replies, and must not wait.
+        // Messages go through the same buffers as replies, and must not wait. Their receivers are not on the fast path.
         let is_corked = !must_send
-            && self.is_fast_path
-            && !self.dispatcher.subscriber.is_active()
+            && self.dispatcher.is_fast_path
             && socket.unsent_bytes() == socket.output.len()
             && socket.output.len() + replies.ready_bytes() < CORKED_BYTES_MAX
             && shared.has_any_queued()
@@ -252,15 +323,16 @@ impl ConnectionLoop {
         is_corked
     }
 
-    /// Returns whether the next request cannot start now. Either it has to wait for earlier requests to finish, or the connection has
-    /// too many unsent replies or unfinished commands.
+    /// Returns why the next request cannot start now, or `None` if it can.
     #[inline(always)]
-    fn must_stop(&mut self) -> bool {
-        if self.connection.shared.barrier.is_running.get() {
-            self.must_wait = true;
+    fn obstacle(&self) -> Option<NextRequest> {
+        if self.connection.session.closing {
+            Some(NextRequest::Missing)
+        } else if self.connection.shared.barrier.is_running.get() {
+            Some(NextRequest::BehindEarlier)
+        } else {
+            (!self.has_room()).then_some(NextRequest::WithoutRoom)
         }
-        self.full = !self.has_room();
-        self.must_wait || self.full
     }
 
     /// Parses a batch of pipelined requests from `input` into `buffers`, and looks up the command and the slot of each. Returns why
@@ -269,15 +341,14 @@ impl ConnectionLoop {
         let keyspace = self.connection.shared.node.slots.keyspace();
         let db = self.connection.session.db;
         let mut start = 0;
-        while buffers.requests.len() < BATCH_REQUESTS_MAX {
-            let length = match self.parser.parse(&input[start..]) {
+        while buffers.requests.len() < self.batch_len_max {
+            let length = match buffers.batch.read(&mut self.parser, input, start) {
                 Ok(Progress::Request { length, .. }) => length,
                 Ok(Progress::Incomplete { missing_bytes_min }) => {
                     return BatchEnd::Input { missing_bytes: missing_bytes_min };
                 }
                 Err(error) => return BatchEnd::Error(error),
             };
-            buffers.batch.push(&mut self.parser, start);
             start += length;
             let args = buffers.batch.args(buffers.requests.len(), input);
             let spec = annulet_commands::resolve(args).ok();
@@ -386,7 +457,7 @@ impl ConnectionLoop {
                     is_remote,
                     is_followed,
                 };
-                if self.is_fast_path {
+                if self.dispatcher.is_fast_path {
                     self.dispatcher.dispatch(&mut self.connection, node, request, parsed.slot)
                 } else {
                     self.dispatcher.dispatch_slow_path(

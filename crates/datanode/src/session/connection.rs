@@ -88,7 +88,7 @@ impl Connection {
     /// Returns whether no command is unfinished and few replies are unsent. This is the common case, in which no limit needs a check.
     #[inline(always)]
     pub(crate) fn is_far_from_limits(&self) -> bool {
-        // Each queued or held command has an entry in the reply queue. `must_stop` checks for a barrier separately.
+        // Each queued or held command has an entry in the reply queue. The caller checks for a barrier separately.
         self.shared.replies.borrow().is_empty() && self.socket.unsent_bytes() < UNREAD_BYTES_MIN
     }
 

@@ -1,8 +1,7 @@
 //! Decides how a request runs: at once, in the queues of its slots, or as a barrier.
 
 use annulet_commands::{
-    CommandTable, DenialContext, Flags, Group, Mode, NodeCommand, Run, Spec, Transaction,
-    is_interactive, with_permissions,
+    DenialContext, Flags, Group, Mode, NodeCommand, Run, Spec, Transaction, with_permissions,
 };
 use annulet_resp::Error;
 use annulet_ring::Slot;
@@ -30,11 +29,13 @@ pub(super) struct RequestDispatcher {
     pub(super) subscriber: Subscriber,
     pub(super) tracker: ReadTracker,
     monitor_feed: MonitorFeed,
+    /// Whether the rest of the current batch [may skip](Self::allows_fast_path) the checks that most requests do not need.
+    pub(super) is_fast_path: bool,
 }
 
 impl RequestDispatcher {
     /// Returns whether the connection's next requests may skip [`Self::dispatch_slow_path`]. They may if the client is authenticated,
-    /// has no ACL restrictions, the node has its lease, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
+    /// has no ACL restrictions and no subscription, the node serves and has its lease, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
     #[inline]
     pub(super) fn allows_fast_path(
         &self,
@@ -46,6 +47,9 @@ impl RequestDispatcher {
         session.authenticated
             && !session.user.is_restricted()
             && session.tracking.is_none()
+            && !self.subscriber.is_active()
+            && !node.lifecycle.is_loading()
+            && !node.lifecycle.suspension.is_active()
             && !self.monitor_feed.has_seen_request
             && !node.pubsub.broker.has_monitors()
             && !node.clients.pause.is_on(now_micros / 1000)
@@ -93,7 +97,8 @@ impl RequestDispatcher {
         let mut deferred = None;
         if self.tracker.before_request(connection, queue, node, request, &mut deferred)
             == BatchFlow::Hold
-            || self.dispatch(connection, node, request, first_slot) == BatchFlow::Hold
+            || self.is_allowed_now(connection, node, spec)
+                && self.dispatch(connection, node, request, first_slot) == BatchFlow::Hold
         {
             return BatchFlow::Hold;
         }
@@ -107,7 +112,22 @@ impl RequestDispatcher {
         BatchFlow::Continue
     }
 
-    /// Runs or queues a request that has passed the ACL check. Returns `BatchFlow::Hold` if the request cannot start yet and must be
+    /// Returns whether the node and the connection's subscriptions allow a command now. Otherwise rejects the request.
+    fn is_allowed_now(
+        &mut self,
+        connection: &mut Connection,
+        node: &Node,
+        spec: &'static Spec,
+    ) -> bool {
+        let session = &mut connection.session;
+        session.command = spec.name;
+        let checked = not_serving_error(node, spec).map_or(Ok(()), Err).and_then(|()| {
+            monitor::check(session, spec).and_then(|()| subscriptions::check(session, spec))
+        });
+        checked.inspect_err(|error| self.reject(connection, Some(spec), error)).is_ok()
+    }
+
+    /// Runs or queues a request that has passed all checks. Returns `BatchFlow::Hold` if the request cannot start yet and must be
     /// dispatched again later. `first_slot` is the slot of the request's first key.
     #[inline(always)]
     pub(super) fn dispatch(
@@ -119,24 +139,11 @@ impl RequestDispatcher {
     ) -> BatchFlow {
         let spec = request.spec;
         connection.session.command = spec.name;
-        if (node.lifecycle.is_loading() || node.lifecycle.suspension.is_active())
-            && let Some(error) = not_serving_error(node, spec)
-        {
-            self.reject(connection, Some(spec), &error);
-            return BatchFlow::Continue;
-        }
         if spec.is_write() {
             connection.shared.has_written.set(true);
             if node.durability.replication.is_enabled() || node.durability.log().is_some() {
                 connection.shared.writes.note(node, request, first_slot);
             }
-        }
-        if self.subscriber.is_active()
-            && let Err(error) = monitor::check(&connection.session, spec)
-                .and_then(|()| subscriptions::check(&connection.session, spec))
-        {
-            self.reject(connection, Some(spec), &error);
-            return BatchFlow::Continue;
         }
         if let (Some(slot), Run::Keys(_), None) = (first_slot, spec.run, self.transaction.queue())
             && spec.keys.is_single()
@@ -144,7 +151,9 @@ impl RequestDispatcher {
             start::run_or_queue(connection, node, request, &[slot]);
             return BatchFlow::Continue;
         }
-        self.dispatch_other(connection, node, *request)
+        let flow = self.dispatch_other(connection, node, *request);
+        self.is_fast_path &= !self.subscriber.is_active();
+        flow
     }
 
     /// Dispatches every request that is not a plain command on a single key.
@@ -194,11 +203,9 @@ impl RequestDispatcher {
                 if slots.is_empty() && !is_idle {
                     return BatchFlow::Hold;
                 }
-                if spec.group == Group::Scripting {
-                    scripts::cache(node, request);
-                }
-                // Only the interactive path is atomic for these, also if this node has all their slots.
-                let is_spread = slots.len() > 1 && is_interactive(&CommandTable, spec, args, db);
+                // Only the interactive path locks the keys that these do not name, and keeps the messages of a script in order.
+                let is_spread = slots.len() > 1
+                    && (spec.runs_other_commands() || spec.may_name_other_keys(args));
                 let is_remote =
                     is_spread || slots.iter().any(|slot| node.topology.is_remote(*slot));
                 if is_remote {
@@ -208,10 +215,15 @@ impl RequestDispatcher {
                     run::prefetch_keys(node, spec, db, args);
                 }
                 start::run_or_queue(connection, node, &Request { is_remote, ..request }, &slots);
+                // A script that has run on this node is in its cache already.
+                if spec.group == Group::Scripting && connection.shared.has_any_queued() {
+                    scripts::cache(node, request);
+                }
             }
             // All others begin when the earlier requests have ended.
             _ if !is_idle => return BatchFlow::Hold,
             Run::PubSub(command) => return self.subscriber.run(connection, node, command, request),
+            Run::Blocking(_) if start::pop_at_once(connection, node, &request) => {}
             Run::Blocking(_) => blocking::spawn(&connection.shared, request),
             Run::Keys(_) | Run::Split { .. } => chunked::spawn(&connection.shared, request),
             Run::Slots { .. } => scatter_gather::spawn(&connection.shared, request),
@@ -248,8 +260,10 @@ impl RequestDispatcher {
 
 /// Returns the error for a command that arrives while this node is loading its data (`-LOADING`) or has suspended its service
 /// (`-CLUSTERDOWN`). Returns `None` if the command may run anyway.
-#[cold]
 fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
+    if !node.lifecycle.is_loading() && !node.lifecycle.suspension.is_active() {
+        return None;
+    }
     match node.lifecycle.suspension.reason() {
         Some(reason) if !runs_while_cut_off(node, spec) => Some(Error::ClusterDown { reason }),
         Some(_) | None => (!runs_while_loading(node, spec) && node.lifecycle.is_loading())

@@ -7,6 +7,7 @@ use std::task::Context;
 
 use annulet_net::clock;
 
+use super::batch::NextRequest;
 use super::{ConnectionLoop, READ_AHEAD_BYTES_MAX};
 use crate::state::clients::admission::{SMALL_REQUEST_BYTES, Turn, TurnState};
 use crate::state::clients::buffers::BufferUsage;
@@ -96,8 +97,9 @@ impl ConnectionLoop {
         }
         let connection = &self.connection;
         let received_bytes = self.received_bytes();
-        let is_receiving =
-            received_bytes >= SMALL_REQUEST_BYTES && !self.must_wait && connection.shared.is_idle();
+        let is_receiving = received_bytes >= SMALL_REQUEST_BYTES
+            && self.next != NextRequest::BehindEarlier
+            && connection.shared.is_idle();
         usage.progress = received_bytes / SMALL_REQUEST_BYTES;
         // A client that waits for its turn has not stalled, unless it leaves replies to writes unread. The request that has the turn may
         // be a pop that waits for those replies.

@@ -21,12 +21,13 @@ use annulet_net::tcp::TcpStream;
 use annulet_resp::RequestParser;
 
 use super::accept::{AcceptedClient, ClientAcceptor};
+use super::batch::{BATCH_REQUESTS_MAX, NextRequest};
 use super::connection::Connection;
 use super::connection::replies::{ReplyIndex, ReplyQueue};
 use super::connection::state::ConnectionState;
 use super::connection::unconfirmed_writes::WriteTrackers;
 use super::dispatch::RequestDispatcher;
-use super::{ConnectionLoop, limits};
+use super::{ConnectionLoop, Phase, limits};
 use crate::state::clients::Client;
 use crate::state::clients::buffers::BufferUsage;
 use crate::state::stats::ConnectionCounters;
@@ -102,15 +103,13 @@ impl ConnectionLoop {
             missing_bytes: 0,
             large_request: Default::default(),
             counters: ConnectionCounters::default(),
-            must_wait: false,
-            full: false,
+            phase: Phase::Open,
+            next: NextRequest::Missing,
+            batch_len_max: BATCH_REQUESTS_MAX,
             batches: 0,
             usage: BufferUsage::default(),
-            is_reset: false,
-            is_fast_path: false,
             auth_deadline_ms: None,
             idle_timeout_s: 0,
-            is_parking: false,
             unread_since_ms: None,
         }
     }
@@ -124,8 +123,9 @@ impl ConnectionLoop {
             && shared.is_idle()
             && shared.replies.borrow().is_empty()
             && socket.unsent_bytes() == 0;
-        let has_no_request =
-            socket.input.is_empty() && !self.large_request.is_active() && !self.must_wait;
+        let has_no_request = socket.input.is_empty()
+            && !self.large_request.is_active()
+            && self.next != NextRequest::BehindEarlier;
         let has_no_feature = !self.dispatcher.transaction.is_open()
             && !self.dispatcher.subscriber.is_active()
             && shared.watched.borrow().is_none()
@@ -136,7 +136,7 @@ impl ConnectionLoop {
             && self.idle_timeout_s == 0
             && !session.closing
             && !shared.has_hung_up()
-            && !self.is_reset;
+            && self.phase == Phase::Open;
         is_finished && has_no_request && has_no_feature && has_no_deadline
     }
 

@@ -2,10 +2,11 @@
 
 use bytes::BytesMut;
 
-use super::{RequestFormat, RequestParser};
-use crate::Args;
+use super::multibulk::read_whole;
+use super::{Progress, RequestFormat, RequestParser};
 use crate::args::ArgSpan;
 use crate::large_arg::SharedArg;
+use crate::{Args, ProtocolError};
 
 /// Positions of complete requests in one input. Reused, it allocates nothing.
 #[derive(Debug, Default)]
@@ -29,10 +30,38 @@ struct RequestPosition {
 }
 
 impl Batch {
-    /// Adds the request that `parser` has just completed and that begins at `start` in the input.
+    /// [Parses](RequestParser::parse) the request that begins at `start` in the input, and adds it if it is complete.
+    ///
+    /// # Errors
+    /// The first violation of the protocol or of the limits.
     #[inline(always)]
-    pub fn push(&mut self, parser: &mut RequestParser, start: usize) {
+    pub fn read(
+        &mut self,
+        parser: &mut RequestParser,
+        input: &[u8],
+        start: usize,
+    ) -> Result<Progress, ProtocolError> {
         debug_assert!(self.apart.is_none(), "the last request of a batch");
+        let form = RequestFormat::Multibulk;
+        let spans_before = self.spans.len();
+        // A request that has arrived whole needs nothing of the parser but its limits.
+        if parser.is_between_requests()
+            && input.get(start) == Some(&b'*')
+            && let Some(length) = read_whole(&input[start..], &parser.limits, &mut self.spans)
+        {
+            self.requests.push(RequestPosition { form, base: start, spans_end: self.spans.len() });
+            return Ok(Progress::Request { length, form });
+        }
+        self.spans.truncate(spans_before);
+        let progress = parser.parse(&input[start..])?;
+        if let Progress::Request { .. } = progress {
+            self.push(parser, start);
+        }
+        Ok(progress)
+    }
+
+    /// Adds the request that `parser` has just completed and that begins at `start` in the input.
+    fn push(&mut self, parser: &mut RequestParser, start: usize) {
         let base = match parser.form {
             RequestFormat::Multibulk => start,
             RequestFormat::Inline => {
@@ -48,6 +77,14 @@ impl Batch {
             base,
             spans_end: self.spans.len(),
         });
+        parser.begin();
+    }
+
+    /// Removes the last request, which must have no argument in a buffer of its own.
+    pub fn pop(&mut self) {
+        debug_assert!(self.apart.is_none());
+        self.requests.pop();
+        self.spans.truncate(self.requests.last().map_or(0, |last| last.spans_end));
     }
 
     /// Returns the arguments of a request, read from the input that held it.
@@ -115,7 +152,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Limits, Progress};
+    use crate::Limits;
 
     #[test]
     fn requests_of_both_forms_are_found_again_in_their_input() {
@@ -123,8 +160,7 @@ mod tests {
         let mut parser = RequestParser::new(Limits::default());
         let mut batch = Batch::default();
         let mut start = 0;
-        while let Ok(Progress::Request { length, .. }) = parser.parse(&input[start..]) {
-            batch.push(&mut parser, start);
+        while let Ok(Progress::Request { length, .. }) = batch.read(&mut parser, input, start) {
             start += length;
         }
         let seen: Vec<Vec<&[u8]>> =

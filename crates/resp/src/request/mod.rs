@@ -189,6 +189,12 @@ impl RequestParser {
         large + self.words.capacity() + self.spans.capacity() * size_of::<ArgSpan>()
     }
 
+    /// Returns whether the parser has seen no byte of the next request.
+    #[inline]
+    fn is_between_requests(&self) -> bool {
+        !self.completed && self.multibulk.is_new() && self.inline_searched == 0
+    }
+
     fn read_inline(&mut self, input: &[u8]) -> Result<Progress, ProtocolError> {
         let Some(line) = inline::find_line(input, self.inline_searched, &self.limits)? else {
             self.inline_searched = input.len();

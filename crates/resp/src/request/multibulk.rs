@@ -40,7 +40,7 @@ struct LengthHeader {
 
 /// Reads a request that is complete and has short lines, as nearly all do; returns its length. After `None`,
 /// [`Multibulk`] has to read the request, and the spans that were pushed are invalid.
-#[inline]
+#[inline(always)]
 pub(super) fn read_whole(input: &[u8], limits: &Limits, spans: &mut Vec<ArgSpan>) -> Option<usize> {
     let (count, mut at) = short_number(input, 1)?;
     if count > limits.args_max {
@@ -94,7 +94,7 @@ impl Multibulk {
     /// Returns whether nothing of the request is parsed yet.
     #[inline]
     pub(super) fn is_new(&self) -> bool {
-        self.args_left.is_none()
+        self.args_left.is_none() && self.searched == 0
     }
 
     /// Parses more of `input`, which begins with the request's `*`, and pushes every argument that is complete.

@@ -1,8 +1,8 @@
 //! The allocator: jemalloc with size classes that are multiples of 8 bytes.
 //!
 //! With a quantum of 8 (set in `.cargo/config.toml`) an entry of 40 bytes takes 40 bytes, not 48. But size classes are
-//! then aligned to their size only, while the Rust binding assumes 16. [`AlignedAllocator`] corrects that. [`class_bytes`] returns
-//! the real size of an allocation, for memory accounting.
+//! then aligned to their size only. [`AlignedAllocator`] gives each allocation a class that has its alignment.
+//! [`class_bytes`] returns the real size of an allocation, for memory accounting.
 
 use std::alloc::{GlobalAlloc, Layout};
 
@@ -41,17 +41,20 @@ impl<A> AlignedAllocator<A> {
     }
 }
 
-/// Returns the layout with its size rounded up where the size class alone does not guarantee the alignment.
+/// Returns the layout with its size rounded up where the size class alone does not guarantee the alignment. An alignment of 16 then
+/// follows from the size, and is not passed on: jemalloc would take its slow path, for example for every value of Lua.
 const fn padded(layout: Layout) -> Layout {
-    match layout.align() > QUANTUM_BYTES {
-        true => layout.pad_to_align(),
-        false => layout,
+    let padded = layout.pad_to_align();
+    match (layout.align(), Layout::from_size_align(padded.size(), QUANTUM_BYTES)) {
+        (..=QUANTUM_BYTES, _) => layout,
+        (16, Ok(unaligned)) => unaligned,
+        _ => padded,
     }
 }
 
-// SAFETY: every call is forwarded to `A` with a size that is never smaller. `padded` is deterministic, so `A` sees the
-// same layout in `alloc` and `dealloc`. `pad_to_align` cannot overflow, since a size rounded up to its alignment is at
-// most `isize::MAX` for every layout.
+// SAFETY: every call is forwarded to `A` with a size that is never smaller. The alignment is lower only if it was 16. Every size is
+// then a multiple of 16, also in `realloc`, which `A` must align to 16. `padded` is deterministic, so `A` sees the same layout in
+// `alloc` and `dealloc`. `pad_to_align` cannot overflow, since a size rounded up to its alignment is at most `isize::MAX` for every layout.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for AlignedAllocator<A> {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

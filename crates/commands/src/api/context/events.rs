@@ -50,6 +50,10 @@ impl Context<'_> {
                 changes.push((change, exists));
             }
         }
+        if spec.is_move() {
+            // The source comes first, whichever slot it has.
+            changes.sort_by_key(|(change, _)| args.get(1) != Some(&change.key));
+        }
         events.add_changes(spec, args, changes);
         events
     }

@@ -3,15 +3,13 @@
 //! The method is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6. It
 //! needs no tables of corrections, and Redis has it, too.
 
-use super::sketch::REGISTERS;
+use super::sketch::{REGISTERS, RegisterCounts};
 
 /// The highest value of a register.
 const VALUE_MAX: usize = 51;
 
 /// Returns the estimate.
-pub(super) fn estimate(registers: &[u8; REGISTERS]) -> u64 {
-    let mut counts = [0_u32; 64];
-    registers.iter().for_each(|value| counts[usize::from(*value) % 64] += 1);
+pub(super) fn estimate(counts: &RegisterCounts) -> u64 {
     let all = REGISTERS as f64;
     let share = |value: usize| f64::from(counts[value]) / all;
     let mut sum = all * highest_term(1.0 - share(VALUE_MAX));

@@ -10,7 +10,7 @@
 //! (integer) 3
 
 use super::estimate::estimate;
-use super::sketch::Registers;
+use super::sketch::{Encoding, Registers, count_sparse, encoding};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -27,12 +27,18 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     cx.budget(Cost::Sketches(args.len() - 1))?;
-    let mut registers = Registers::default();
+    let mut registers: Option<Registers> = None;
+    let mut counts = None;
     for at in 1..args.len() {
-        if let Some(value) = cx.string(args.at(at))? {
-            registers.merge(value)?;
+        match cx.string(args.at(at))? {
+            Some(value) if args.len() == 2 && encoding(value)? == Encoding::Sparse => {
+                counts = Some(count_sparse(value)?);
+            }
+            Some(value) => _ = registers.get_or_insert_default().merge(value)?,
+            None => {}
         }
     }
-    reply.integer(estimate(&registers.0) as i64);
+    let counts = counts.or_else(|| registers.map(|it| it.counts()));
+    reply.integer(counts.map_or(0, |it| estimate(&it) as i64));
     Ok(())
 }

@@ -76,6 +76,16 @@ pub(super) fn make_dense(sketch: &mut Vec<u8>) -> Result<(), Error> {
     registers.raise_in(sketch)
 }
 
+/// For each value, the number of registers that have it.
+pub(super) type RegisterCounts = [u32; 64];
+
+/// Counts the values of the registers of a sparse HyperLogLog, without unpacking them.
+pub(super) fn count_sparse(sketch: &[u8]) -> Result<RegisterCounts, Error> {
+    let mut counts = [0; 64];
+    sparse::runs(sketch).for_each(|run| counts[usize::from(run.value) % 64] += run.length as u32);
+    (counts.iter().sum::<u32>() as usize == REGISTERS).then_some(counts).ok_or_else(damaged)
+}
+
 /// The values of all registers, a byte each.
 pub(super) struct Registers(pub(super) Box<[u8; REGISTERS]>);
 
@@ -96,13 +106,25 @@ impl Registers {
         let mut rest = &mut self.0[..];
         for run in sparse::runs(sketch) {
             let (these, others) = rest.split_at_mut_checked(run.length).ok_or_else(damaged)?;
-            these.iter_mut().for_each(|known| *known = run.value.max(*known));
+            if run.value > 0 {
+                these.iter_mut().for_each(|known| *known = run.value.max(*known));
+            }
             rest = others;
         }
         match rest {
             [] => Ok(encoding),
             _ => Err(damaged()),
         }
+    }
+
+    /// Counts the values of the registers.
+    pub(super) fn counts(&self) -> RegisterCounts {
+        // Neighbours often have the same value. With separate counters they do not wait for each other's increments.
+        let mut lanes = [[0; 64]; 8];
+        for values in self.0.as_chunks::<8>().0 {
+            lanes.iter_mut().zip(values).for_each(|(lane, it)| lane[usize::from(*it) % 64] += 1);
+        }
+        std::array::from_fn(|value| lanes.iter().map(|lane| lane[value]).sum())
     }
 
     /// Raises the registers of a HyperLogLog to these values.
@@ -141,7 +163,7 @@ mod tests {
             let sketch = sketch_of(elements);
             let mut registers = Registers::default();
             assert!(registers.merge(&sketch).unwrap() == expected);
-            let estimate = estimate(&registers.0) as f64;
+            let estimate = estimate(&registers.counts()) as f64;
             assert!((estimate - f64::from(elements)).abs() <= f64::from(elements) * 0.03);
         }
     }

@@ -10,6 +10,11 @@ pub(crate) mod help;
 pub(crate) mod info;
 pub(crate) mod list;
 
+use std::sync::OnceLock;
+
+use annulet_resp::Version;
+use bytes::BytesMut;
+
 use crate::api::container;
 use crate::api::prelude::*;
 
@@ -31,7 +36,15 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     if args.len() > 1 {
         return container::run(cx, args, reply);
     }
-    reply.array(cx.dispatcher.commands().len());
-    cx.dispatcher.commands().into_iter().for_each(|spec| info::write(cx.dispatcher, spec, reply));
+    // Some clients ask for all commands on each new connection. The table never changes, so each version is encoded once.
+    static ENCODED: [OnceLock<BytesMut>; 2] = [const { OnceLock::new() }; 2];
+    let version = reply.version();
+    reply.raw(ENCODED[usize::from(version == Version::Resp3)].get_or_init(|| {
+        let mut out = BytesMut::new();
+        let all = &mut Reply::new(&mut out, version);
+        all.array(cx.dispatcher.commands().len());
+        cx.dispatcher.commands().into_iter().for_each(|spec| info::write(cx.dispatcher, spec, all));
+        out
+    }));
     Ok(())
 }

@@ -18,10 +18,10 @@
 //! > SINTERCARD 2 {s}a {s}b LIMIT 1
 //! (integer) 1
 
-use std::collections::HashSet;
 use std::rc::Rc;
 
 use annulet_store::value::{Collection, Set, SetEdit, SetView};
+use foldhash::HashSet;
 
 use crate::api::prelude::*;
 
@@ -134,7 +134,7 @@ fn union(
     emit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
     budget(cx, sets, 1)?;
-    let mut seen = HashSet::new();
+    let mut seen = HashSet::default();
     let mut members = sets.iter().flat_map(|set| set.view().iter());
     let _ = members.all(|member| !seen.insert(member) || emit(member));
     Ok(())

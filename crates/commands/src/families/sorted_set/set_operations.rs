@@ -22,11 +22,11 @@
 //! > ZINTERCARD 2 {z}a {z}b
 //! (integer) 1
 
-use std::collections::HashMap;
 use std::rc::Rc;
 
 use annulet_store::Value;
 use annulet_store::value::{Collection, ScoredMembers, Set, SortedSet, SortedSetEdit, Type};
+use foldhash::HashMap;
 
 use super::{score, write_members};
 use crate::api::prelude::*;
@@ -249,7 +249,12 @@ impl SetOperationArgs {
         Ok(query)
     }
 
-    fn combine(&self, cx: &mut Context<'_>, operation: SetOperation) -> Result<SortedSet, Error> {
+    /// Returns the members of the result with their scores, in the order of a sorted set.
+    fn combine<'s>(
+        &'s self,
+        cx: &mut Context<'_>,
+        operation: SetOperation,
+    ) -> Result<Vec<(f64, &'s [u8])>, Error> {
         let total = |size: fn(&InputSet) -> usize| {
             let mut sizes = self.sources.iter().map(|(source, _)| size(source));
             if operation == SetOperation::Union {
@@ -260,11 +265,13 @@ impl SetOperationArgs {
         };
         cx.budget(Cost::Lookups(total(InputSet::len)))?;
         cx.budget(Cost::Bytes(total(InputSet::bytes)))?;
-        let mut result = SortedSet::default();
+        let mut members = Vec::new();
+        let mut bytes = 0;
         let bytes_max = cx.result_bytes_max();
-        let mut add = |score: f64, member: &[u8]| {
-            result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
-            result.heap_bytes() <= bytes_max
+        let mut add = |score: f64, member: &'s [u8]| {
+            members.push((score, member));
+            bytes += (member.len() + size_of::<(f64, &[u8])>()) as u64;
+            bytes <= bytes_max
         };
         let weighted = |score: f64, weight: f64| match score * weight {
             score if score.is_nan() => 0.0,
@@ -272,8 +279,7 @@ impl SetOperationArgs {
         };
         match operation {
             SetOperation::Union => {
-                let mut scores = HashMap::<&[u8], f64>::new();
-                let mut bytes = 0;
+                let mut scores = HashMap::<&[u8], f64>::default();
                 for (source, weight) in &self.sources {
                     source.for_each(|member, score| {
                         let score = weighted(score, *weight);
@@ -287,16 +293,11 @@ impl SetOperationArgs {
                         bytes <= bytes_max
                     });
                 }
-                cx.check_result(bytes)?;
-                let scores = scores.into_iter().map(|(member, score)| (score, member));
-                let mut scores: Vec<(f64, &[u8])> = scores.collect();
-                // In order they are added fastest.
-                scores.sort_unstable_by(|(a, _), (b, _)| a.total_cmp(b));
-                result.apply(SortedSetEdit::Add(ScoredMembers::Given(&scores)));
+                members.extend(scores.into_iter().map(|(member, score)| (score, member)));
             }
             SetOperation::Intersection => {
                 let Some(((smallest, weight), others)) = self.sources.split_first() else {
-                    return Ok(result);
+                    return Ok(Vec::new());
                 };
                 smallest.for_each(|member, score| {
                     let first = weighted(score, *weight);
@@ -309,15 +310,19 @@ impl SetOperationArgs {
             }
             SetOperation::Difference => {
                 let Some(((first, _), others)) = self.sources.split_first() else {
-                    return Ok(result);
+                    return Ok(Vec::new());
                 };
                 first.for_each(|member, score| {
                     others.iter().any(|(it, _)| it.score(member).is_some()) || add(score, member)
                 });
             }
         }
-        cx.check_result(result.heap_bytes())?;
-        Ok(result)
+        cx.check_result(bytes)?;
+        // The addition makes both zeros equal.
+        members.sort_unstable_by(|a, b| {
+            (a.0 + 0.0).total_cmp(&(b.0 + 0.0)).then_with(|| a.1.cmp(b.1))
+        });
+        Ok(members)
     }
 }
 
@@ -329,8 +334,7 @@ fn list(
     operation: SetOperation,
 ) -> Outcome {
     let query = SetOperationArgs::parse(cx, args, 1, name, operation)?;
-    let result = query.combine(cx, operation)?;
-    let members = result.view().iter();
+    let members = query.combine(cx, operation)?.into_iter().map(|(score, member)| (member, score));
     write_members(members.len(), members, query.with_scores, reply);
     Ok(())
 }
@@ -342,7 +346,10 @@ fn store(
     name: &str,
     operation: SetOperation,
 ) -> Outcome {
-    let result = SetOperationArgs::parse(cx, args, 2, name, operation)?.combine(cx, operation)?;
+    let query = SetOperationArgs::parse(cx, args, 2, name, operation)?;
+    let mut result = SortedSet::default();
+    result.apply(SortedSetEdit::Add(ScoredMembers::Given(&query.combine(cx, operation)?)));
+    cx.check_result(result.heap_bytes())?;
     reply.integer(result.view().len() as i64);
     cx.put_collection(args.at(1), with_stored_scores(result), Expiry::Never);
     Ok(())
@@ -356,7 +363,8 @@ fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
         cx.budget(Cost::Lookups(smallest.len() * sources.len()))?;
         cx.budget(Cost::Bytes(smallest.bytes() * sources.len()))?;
         smallest.for_each(|member, _| {
-            count += usize::from(sources.iter().all(|source| source.score(member).is_some()));
+            let has_member = |it| Rc::ptr_eq(it, smallest) || it.score(member).is_some();
+            count += usize::from(sources.iter().all(has_member));
             count == 0 || count != limit
         });
     }

@@ -3,10 +3,11 @@
 //! A key has its own deadline in each cache, because a cache that misses the key has it written anew. So more memory does not cure a
 //! miss on a key that would have expired by then. The simulation reads no clock and takes no lock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use annulet_cluster::analysis::{MissReason, PRESENT_SIZE, SIZES};
 use annulet_store::{Db, EvictableKeys, KeyEvent, KeySampler, KeyState};
+use foldhash::fast::FixedState;
 
 /// The most keys that are remembered.
 const RECORDS_MAX: usize = 8192;
@@ -97,7 +98,7 @@ pub(super) struct Simulation {
     /// One in this many keys is sampled.
     weight: u32,
     /// By the hash of the key.
-    records: BTreeMap<u64, KeyRecord>,
+    records: HashMap<u64, KeyRecord, FixedState>,
     /// The hashes of the records, by their `used_at`.
     order: BTreeMap<u64, u64>,
     events: u64,
@@ -113,7 +114,7 @@ impl Default for Simulation {
             evicted_misses: 0.0,
             first_reads: (0.0, 0.0),
             weight: WEIGHT_MIN,
-            records: BTreeMap::new(),
+            records: HashMap::default(),
             order: BTreeMap::new(),
             events: 0,
             expired_at_ms: 0,

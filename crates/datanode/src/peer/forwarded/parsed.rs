@@ -97,10 +97,14 @@ impl ParsedCommands {
         let mut start = 0;
         while start < requests.len()
             && self.commands.len() - first < FRAME_COMMANDS_MAX
-            && let Ok(Progress::Request { length, .. }) = self.parser.parse(&requests[start..])
-            && let args = self.parser.args(&requests[start..])
-            && let Some(spec) = resolve(args, db)
+            && let Ok(Progress::Request { length, .. }) =
+                self.batch.read(&mut self.parser, requests, start)
         {
+            let args = self.batch.args(self.commands.len(), requests);
+            let Some(spec) = resolve(args, db) else {
+                self.batch.pop();
+                break;
+            };
             let first_key = self.keys.len();
             match spec.run {
                 Run::Split { .. } => self.keys.extend(run::locate_keys(node, spec, db, args)),
@@ -108,7 +112,6 @@ impl ParsedCommands {
                     .keys
                     .extend(spec.keys.first(args).map(|at| run::locate(node, db, args.at(at)))),
             }
-            self.batch.push(&mut self.parser, start);
             self.commands.push(ParsedCommand {
                 spec,
                 first_slot: self.keys.get(first_key).map(|(slot, _)| *slot),

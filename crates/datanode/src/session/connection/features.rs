@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::rc::Rc;
 
 use annulet_commands::Spec;
@@ -37,6 +38,8 @@ pub(crate) struct BarrierState {
     pub(super) bytes: Cell<usize>,
     /// A function that a command's task has asked the connection's loop to run, because the task has no access to the `Connection`.
     pub(crate) callback: Cell<Option<Callback>>,
+    /// The barrier command, from its dispatch until the end of its batch.
+    pub(crate) unstarted: Cell<Option<Pin<Box<dyn Future<Output = ()>>>>>,
 }
 
 /// The state of a blocking command such as BLPOP.

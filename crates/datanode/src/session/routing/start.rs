@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use annulet_commands::{Flags, Mode};
+use annulet_resp::encoded::is_null;
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -11,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::{forward, near_cache};
 use crate::exec::accounting::RequestArgs;
-use crate::exec::call::{Call, NotRun, crosses_hash_slots};
+use crate::exec::call::{Call, NotRun, crosses_hash_slots, slots_of};
 use crate::exec::latency::Execution;
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
@@ -23,7 +24,6 @@ use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::reply_room::ReplyPriority;
-use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::CallReport;
 
 /// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
@@ -35,54 +35,27 @@ pub(crate) fn run_or_queue(
     request: &Request<'_>,
     slots: &[Slot],
 ) {
-    let Request { spec, args, db, version, .. } = *request;
+    let Request { spec, args, db, .. } = *request;
     if connection.shared.mode == Mode::Cluster && crosses_hash_slots(spec, db, args, slots) {
         return connection.reply_error(Some(spec), &Error::CrossSlot);
     }
     let mut needs_other_slots = false;
     if !request.is_remote && !connection.shared.has_queued(slots) {
-        let call = Call {
-            spec,
-            args,
-            db,
-            now: UnixMillis(request.now_micros / 1000),
-            is_blocked: false,
-            // It may go on as a transaction, or as a part of one.
-            waits_for_locks: false,
-            dedup: None,
-            step: None,
-            tracker_id: connection.shared.tracker_id.get(),
-            routed_by: NOT_FORWARDED,
-            priority: ReplyPriority::Next(connection.shared.reply_class()),
-        };
-        if !connection.shared.replies.borrow().is_empty() {
-            // The log has the writes of all slots in their order, but each slot has its own replicas.
-            let may_overtake = spec.is_write()
+        let shared = &connection.shared;
+        // The log has the writes of all slots in their order, but each slot has its own replicas.
+        let may_overtake = || {
+            spec.is_write()
                 && node.durability.replication.is_enabled()
-                && connection.shared.held_write().is_some_and(|held| slots != [held]);
-            match (!may_overtake)
-                .then(|| run_behind_replies(connection, node, &call, request, slots))
-            {
-                Some(Ok(())) => return,
-                outcome => needs_other_slots = outcome == Some(Err(NotRun::NeedsOtherSlots)),
-            }
+                && shared.held_write().is_some_and(|held| slots != [held])
+        };
+        let outcome = if shared.replies.borrow().is_empty() {
+            Some(run_now(connection, node, request, slots, |_| true).map(drop))
         } else {
-            let mut reply = connection.socket.reply(version);
-            let start = reply.position();
-            let outcome = &run::execute(node, &call, slots, &mut reply);
-            if let Ok(executed) = outcome {
-                let shared = &connection.shared;
-                return match shared.reply_state(executed) {
-                    ReplyState::Ready(report) => {
-                        shared.record_at_once(node, spec, args, report, reply.since(start));
-                    }
-                    ReplyState::Held(report, hold) => {
-                        shared.record(spec, report, reply.since(start));
-                        hold_output(connection, (request, slots), report, hold, start);
-                    }
-                };
-            }
-            needs_other_slots = matches!(outcome, Err(NotRun::NeedsOtherSlots));
+            (!may_overtake()).then(|| run_behind_replies(connection, node, request, slots))
+        };
+        match outcome {
+            Some(Ok(())) => return,
+            outcome => needs_other_slots = outcome == Some(Err(NotRun::NeedsOtherSlots)),
         }
     }
     if node.network.near_cache.bytes_max() > 0
@@ -94,16 +67,76 @@ pub(crate) fn run_or_queue(
     queue(&connection.shared, slots, request, needs_other_slots);
 }
 
+/// Runs a blocking write such as BLPOP like any other command, if this node has its keys and no client is blocked in their slots.
+/// Returns false if the command has found no element or has not run. The connection must be idle.
+pub(crate) fn pop_at_once(connection: &mut Connection, node: &Node, request: &Request<'_>) -> bool {
+    let Request { spec, args, db, .. } = *request;
+    let slots = slots_of(spec, db, args);
+    // A client that blocks after this check has arrived later than this one.
+    let is_free = |slot: &Slot| !node.topology.is_remote(*slot) && !node.blocked.has(*slot);
+    // A blocked command follows a switch of its database.
+    let is_final = |reply: &[u8]| !is_null(reply) && !reply.starts_with(b"-TRYAGAIN");
+    spec.is_write()
+        && connection.shared.replies.borrow().is_empty()
+        && (connection.shared.mode != Mode::Cluster || !crosses_hash_slots(spec, db, args, &slots))
+        && slots.iter().all(is_free)
+        && run_now(connection, node, request, &slots, is_final) == Ok(true)
+}
+
+/// Returns the call of a request that runs while its batch is dispatched.
+#[inline(always)]
+fn call_of<'a>(shared: &ConnectionState, request: &Request<'a>) -> Call<'a> {
+    Call {
+        // It may go on as a transaction, or as a part of one.
+        waits_for_locks: false,
+        tracker_id: shared.tracker_id.get(),
+        priority: ReplyPriority::Next(shared.reply_class()),
+        ..request.head().call_at(UnixMillis(request.now_micros / 1000), request.args)
+    }
+}
+
+/// Runs a command whose reply comes next, and writes that reply to the socket's buffer. Returns whether the reply `is_final`.
+/// Otherwise it is dropped, and the command is not recorded.
+#[inline(always)]
+fn run_now(
+    connection: &mut Connection,
+    node: &Node,
+    request: &Request<'_>,
+    slots: &[Slot],
+    is_final: impl FnOnce(&[u8]) -> bool,
+) -> Result<bool, NotRun> {
+    let Request { spec, args, version, .. } = *request;
+    let shared = &connection.shared;
+    let mut reply = connection.socket.reply(version);
+    let start = reply.position();
+    // The result stays where it is, because it is large.
+    let outcome = &run::execute(node, &call_of(shared, request), slots, &mut reply);
+    let executed = outcome.as_ref().map_err(|reason| *reason)?;
+    if !is_final(reply.since(start)) {
+        reply.truncate(start);
+        return Ok(false);
+    }
+    match shared.reply_state(executed) {
+        ReplyState::Ready(report) => {
+            shared.record_at_once(node, spec, args, report, reply.since(start));
+        }
+        ReplyState::Held(report, hold) => {
+            shared.record(spec, report, reply.since(start));
+            hold_output(connection, (request, slots), report, hold, start);
+        }
+    }
+    Ok(true)
+}
+
 /// Runs a command at once, and queues its reply behind earlier replies that are not ready.
 #[inline(never)]
 fn run_behind_replies(
     connection: &Connection,
     node: &Node,
-    call: &Call<'_>,
     request: &Request<'_>,
     slots: &[Slot],
 ) -> Result<(), NotRun> {
-    let call = &Call { priority: ReplyPriority::Early, ..*call };
+    let call = &Call { priority: ReplyPriority::Early, ..call_of(&connection.shared, request) };
     let mut held: Option<(HeldRequest<'_>, Hold, SmallVec<u8, 64>)> = None;
     let result = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
@@ -209,7 +242,7 @@ fn queue(
             return;
         }
     }
-    let mut bytes = BytesMut::new();
+    let mut bytes = BytesMut::with_capacity(length);
     request.write(&mut bytes);
     let command = PendingCommand {
         reply_index,

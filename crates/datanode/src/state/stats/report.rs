@@ -24,6 +24,9 @@ const READ_KEYS_BYTES_MAX: usize = 2 * 1024 * 1024;
 const READ_KEY_BYTES: usize = 64;
 /// Number of distinct commands and error codes in a report above which new codes count as `ERR`.
 const COUNTS_MAX: usize = 1024;
+/// Of the calls that are always timed and take less than this many nanoseconds, one in `THINNED_WEIGHT` becomes a sample of its key.
+const THINNED_NANOS_MAX: u64 = 20_000;
+const THINNED_WEIGHT: u64 = 8;
 
 /// The time that calls have taken. Short commands are timed by samples.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -149,6 +152,15 @@ impl Timing {
     /// Returns the time of one call in nanoseconds.
     pub(crate) fn mean_nanos(self) -> u64 {
         self.nanos / self.weight.max(1)
+    }
+
+    /// Drops most of the fast calls that were timed one by one, by a `random` number, and lets each other one stand for them.
+    pub(crate) fn thinned(self, random: u64) -> Option<Self> {
+        if self.weight != 1 || self.nanos >= THINNED_NANOS_MAX {
+            return Some(self);
+        }
+        let is_kept = random.wrapping_mul(0x9E37_79B9_7F4A_7C15) < u64::MAX / THINNED_WEIGHT;
+        is_kept.then_some(Self { nanos: self.nanos * THINNED_WEIGHT, weight: THINNED_WEIGHT })
     }
 }
 

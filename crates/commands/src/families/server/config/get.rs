@@ -36,10 +36,17 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         args.iter().skip(2).map(Glob::ignoring_case).collect::<Result<_, _>>()?;
     let wanted = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
     // Clients look a setting up in the reply under the spelling that they asked for.
-    let spelling =
-        |name: &str| [name.to_owned(), name.replace('-', "_")].into_iter().find(|it| wanted(it));
-    let found: Vec<_> =
-        settings(&own).filter_map(|(name, value)| Some((spelling(name)?, value))).collect();
+    let has_underscores = args.iter().any(|it| it.contains(&b'_') || it.contains(&b'['));
+    let spelling = |name: &str| match wanted(name) {
+        true => Some(name.to_owned()),
+        false => has_underscores.then(|| name.replace('-', "_")).filter(|it| wanted(it)),
+    };
+    let mut found: Vec<(String, &str)> = Vec::new();
+    for (name, value) in own.iter().map(|(name, it)| (*name, &**it)).chain(FIXED.iter().copied()) {
+        // A setting of annulet hides the fixed value of the same name.
+        let name = spelling(name).filter(|name| found.iter().all(|(known, _)| known != name));
+        found.extend(name.map(|name| (name, value)));
+    }
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk_field(&name, value);

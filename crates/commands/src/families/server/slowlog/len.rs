@@ -21,6 +21,6 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(cx.server.slow_commands(usize::MAX).len() as i64);
+    reply.integer(cx.server.slow_log_len() as i64);
     Ok(())
 }

@@ -79,10 +79,17 @@ pub(super) async fn run(shared: &ConnectionState, commands: &[PendingCommand]) -
     let replies = batch.replies.borrow();
     let mut count = 0;
     let mut bytes = 0;
+    let may_be_slow = shared.times.may_be_slow(clock::boot_millis());
     for (command, (range, report)) in
         commands.iter().zip(replies.reads.iter().map_while(Option::as_ref))
     {
-        shared.answer(command, report, &replies.bytes[range.clone()]);
+        let reply = &replies.bytes[range.clone()];
+        if may_be_slow || shared.is_abandoned() {
+            shared.answer(command, report, reply);
+        } else {
+            shared.record(command.head.spec, report, reply);
+            shared.replies.borrow_mut().fill(command.reply_index, reply);
+        }
         (count, bytes) = (count + 1, bytes + range.len());
     }
     shared.note_replies(count, bytes);
