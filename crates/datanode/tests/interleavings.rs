@@ -84,6 +84,11 @@ impl Owner {
         let task = Arc::new(Task::default());
         let waker = Waker::from(Arc::clone(&task));
         let mut registration = GateRegistration::default();
+        // A barrier is polled with this waker before it gets a task.
+        let first = self.gate.poll(ticket, &mut registration, &Context::from_waker(Waker::noop()));
+        if let Poll::Ready(outcome) = first {
+            return outcome;
+        }
         loop {
             match self.gate.poll(ticket, &mut registration, &Context::from_waker(&waker)) {
                 Poll::Ready(outcome) => return outcome,

@@ -22,6 +22,9 @@ const BODY: &str = r#"
     end
 "#;
 
+/// A small heap may grow by this many bytes between collections, each of which has to visit all of Lua's libraries.
+const GARBAGE_BYTES_MIN: usize = 256 << 10;
+
 /// The garbage collector of one Lua state.
 pub(crate) struct Collector {
     coroutine: Thread,
@@ -43,7 +46,8 @@ impl Collector {
         self.resume(lua, false)?;
         let live = lua.used_memory();
         // The lower bound keeps a script that is close to its limit from doing nothing but collect.
-        let garbage = (bytes_max.saturating_sub(live) / 2).clamp(live / 16, live);
+        let half_room = bytes_max.saturating_sub(live) / 2;
+        let garbage = half_room.clamp(live / 16, live.max(GARBAGE_BYTES_MIN));
         self.threshold_bytes.set(live + garbage);
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
-use mlua::{Either, Function, IntoLua, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value};
+use mlua::{Function, IntoLua, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value};
 
 use crate::arguments::until_nul;
 use crate::barriers::{self, ChunkKind};
@@ -302,16 +302,7 @@ impl Engine {
         keys_len: usize,
     ) -> mlua::Result<Value> {
         let lua = &self.lua;
-        let strings = |skipped, len| {
-            args.iter().enumerate().skip(skipped).take(len).map(|(index, bytes)| {
-                // mlua stores text without a handle. A few short arguments need not count as steps.
-                let is_cheap = index < UNCHARGED_ARGUMENTS && bytes.len() < UNCHARGED_BYTES;
-                match is_cheap.then(|| str::from_utf8(bytes)) {
-                    Some(Ok(text)) => Either::Left(text),
-                    _ => Either::Right(ScriptArgument(bytes)),
-                }
-            })
-        };
+        let strings = |skipped, len| args.iter().skip(skipped).take(len).map(ScriptArgument);
         let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
         // A host that refuses slow steps runs the script again elsewhere when a command turns out to be too long.
@@ -423,9 +414,6 @@ impl IntoLua for ScriptArgument<'_> {
 
 /// Where the keys of a script begin in the arguments of `EVAL`: behind the name, the script and the number of keys.
 const FIRST_KEY: usize = 3;
-/// The first arguments of a request do not count as steps, unless they have this many bytes.
-const UNCHARGED_ARGUMENTS: usize = 64;
-const UNCHARGED_BYTES: usize = 256;
 /// Buffers longer than this are freed after a script, in bytes.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 /// Most garbage that stays after a script, in bytes, besides as much as the libraries take.

@@ -55,6 +55,27 @@ fn sources_are_read_in_pipeline_order_and_counted_once() {
 }
 
 #[test]
+fn a_node_that_has_all_slots_and_no_replicas_moves_values_without_a_commit() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let [mut client, mut subscriber] = [port; 2].map(Client::connect);
+    call(&mut client, "RPUSH a x");
+    call(&mut subscriber, "CONFIG SET notify-keyspace-events Eg");
+    call(&mut subscriber, "PSUBSCRIBE __keyevent*");
+    // The events name the source first, whichever key has the lower slot.
+    for (from, to) in [("a", "b"), ("b", "a")] {
+        assert_eq!(client.call(&["RENAME", from, to]), Value::ok());
+        for (event, key) in [("rename_from", from), ("rename_to", to)] {
+            let expected = [Value::bulk(format!("__keyevent@0__:{event}")), Value::bulk(key)];
+            assert_eq!(subscriber.read().expect("an event").items()[2..], expected);
+        }
+    }
+    assert_eq!(call(&mut client, "BLMOVE a b LEFT LEFT 0"), Value::bulk("x"));
+    assert_eq!(call(&mut client, "BRPOP a b 0").items(), [Value::bulk("b"), Value::bulk("x")]);
+    assert_eq!(info(port, "annulet_transaction_commits"), 0);
+}
+
+#[test]
 fn a_destination_that_is_a_source_loses_no_concurrent_write() {
     let cluster = Cluster::start(2);
     thread::scope(|scope| {

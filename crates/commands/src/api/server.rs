@@ -54,7 +54,7 @@ pub trait Server {
     /// Has a pause begun, or with `None` ended, before the command's reply is sent, which an error may replace.
     fn pause_clients(&self, _pause: Option<ClientPause>) {}
 
-    /// Returns names and values for `CONFIG GET`, in the order of its reply.
+    /// Returns names and values for `CONFIG GET`, in any order.
     fn config(&self) -> Vec<(&'static str, String)>;
 
     /// Changes settings at run time: all of them, or none. Each is named once and is one that [`config`](Self::config) returns;

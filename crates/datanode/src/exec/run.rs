@@ -209,6 +209,7 @@ pub(crate) fn prefetch_keys(node: &Node, spec: &Spec, db: Db, args: Args<'_>) {
 pub(crate) fn prefetch(node: &Node, keys: impl Iterator<Item = (Slot, KeyHash)> + Clone) {
     let keyspace = node.slots.keyspace();
     node.durability.replication.prefetch(keys.clone().map(|(slot, _)| slot));
+    keyspace.stamps().prefetch(keys.clone().map(|(slot, _)| slot));
     // A single request would only wait for its bucket here instead of later.
     if keys.clone().inspect(|&(slot, hash)| keyspace.prefetch_bucket(slot, hash)).count() > 1 {
         keys.for_each(|(slot, hash)| keyspace.prefetch_entry(slot, hash));

@@ -144,7 +144,6 @@ impl Server for ServerView<'_> {
             ("tls-port", if self.node.network.tls.is_enabled() { port } else { text("0") }),
         ];
         settings.extend(settings::current_values(self.node, self.db.kind()));
-        settings.sort_unstable_by_key(|(name, _)| *name);
         settings
     }
 

@@ -22,7 +22,7 @@ use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::exec::latency::Execution;
 use crate::state::stats::{CallReport, CauseKind, Timing};
 
-/// A command that runs in a task of its own, such as BLPOP or SCAN. It is a barrier: the connection starts no later request until the
+/// A command that may have to wait, such as BLPOP or SCAN. It is a barrier: the connection starts no later request until the
 /// command has finished.
 pub(crate) struct BarrierCommand {
     pub(super) head: RequestHead,

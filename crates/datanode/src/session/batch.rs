@@ -104,7 +104,7 @@ impl NextRequest {
 enum BatchEnd {
     /// The batch is full, or its last request may change how the next one has to be parsed, as AUTH does.
     Batch,
-    /// The input ends in the middle of a request. At least `missing_bytes` more bytes are needed to complete it.
+    /// The input ends. If that is in the middle of a request, at least `missing_bytes` more bytes are needed to complete it.
     Input { missing_bytes: usize },
     /// The next bytes of the input violate the protocol.
     Error(ProtocolError),
@@ -174,6 +174,10 @@ impl ConnectionLoop {
                 callback(&mut self.connection);
             }
             return next;
+        }
+        if self.connection.socket.input.is_empty() {
+            self.missing_bytes = 0;
+            return NextRequest::Missing;
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
@@ -364,7 +368,9 @@ impl ConnectionLoop {
                 Some(keyspace.hash(slot, db, key))
             });
             buffers.requests.push(ParsedRequest { spec, slot, hash, length });
-            if buffers.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
+            if start == input.len() {
+                return BatchEnd::Input { missing_bytes: 0 };
+            } else if buffers.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
                 return BatchEnd::Batch;
             }
         }

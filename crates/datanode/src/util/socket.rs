@@ -183,6 +183,7 @@ impl Socket {
     }
 
     /// Takes the worker's buffers where this connection has none of its own.
+    #[inline]
     pub(crate) fn borrow_from(&mut self, pool: &mut BufferPool) {
         if self.input.capacity() == 0 {
             self.input = std::mem::take(&mut pool.input);
@@ -215,6 +216,7 @@ impl Socket {
 
     /// Moves the output to the backlog if shared values are attached to it, since it has to be sent in several
     /// segments.
+    #[inline(always)]
     fn move_attachments_to_backlog(&mut self) {
         if !self.attached.is_empty() {
             self.output_queue.take_attached(&mut self.output, &mut self.attached);

@@ -167,6 +167,10 @@ mod tests {
             (0..batch.len()).map(|index| batch.args(index, input).iter().collect()).collect();
         let expected: [&[&[u8]]; 4] = [&[b"GET", b"a"], &[b"set", b"b c", b"d"], &[], &[b"PING"]];
         assert_eq!(seen, expected);
+        (0..3).for_each(|_| batch.pop());
+        let mut parser = RequestParser::new(Limits::default());
+        assert!(matches!(batch.read(&mut parser, input, 0), Ok(Progress::Request { .. })));
+        assert_eq!(Vec::from_iter(batch.args(1, input).iter()), expected[0]);
         batch.clear();
         assert!(batch.is_empty());
     }

@@ -15,6 +15,8 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use annulet_ring::Slot;
 use twox_hash::XxHash3_64;
 
+use crate::primitives::cpu_cache::prefetch_value;
+
 /// This many low bits of [`SlotStamps::latest`] are taken from the hash of a key. The other bits last for decades of ticks.
 const TAG_BITS: u32 = 12;
 const TAG_MASK: u64 = (1 << TAG_BITS) - 1;
@@ -61,6 +63,14 @@ impl WriteStamps {
     #[inline]
     pub fn tick(&self) -> u64 {
         self.tick.0.load(SeqCst)
+    }
+
+    /// Prefetches the stamps of some slots, unless no read has needed any stamps yet.
+    #[inline]
+    pub fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
+        if self.tick() != 0 {
+            slots.for_each(|slot| prefetch_value(&self.slots[slot.index()]));
+        }
     }
 
     /// Returns whether a key may have changed since the tick reached `since`. Without a key, that concerns any key of the slot.

@@ -21,6 +21,8 @@ use super::wait;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time-out for `annulet status --wait`, in seconds.
 const SETTLE_TIMEOUT_S: &str = "80";
+/// The same with [long timeouts](wait::has_long_timeouts).
+const LONG_SETTLE_TIMEOUT_S: &str = "240";
 /// An environment variable and its value.
 pub(crate) type Variable = (&'static str, &'static str);
 /// The variable for how long commands wait for their slot, in milliseconds.
@@ -302,7 +304,9 @@ impl Cluster {
     /// Waits until the cluster is settled, with `annulet status --wait`.
     #[track_caller]
     pub(crate) fn settle(&self) {
-        let output = self.annulet(&["status", "--wait", "--timeout", SETTLE_TIMEOUT_S]);
+        let timeout_s =
+            if wait::has_long_timeouts() { LONG_SETTLE_TIMEOUT_S } else { SETTLE_TIMEOUT_S };
+        let output = self.annulet(&["status", "--wait", "--timeout", timeout_s]);
         assert!(output.status.success(), "status --wait: {}", text(&output));
     }
 

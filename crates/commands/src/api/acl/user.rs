@@ -242,7 +242,8 @@ impl User {
 }
 
 fn hash(password: &[u8]) -> String {
-    Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
+    let digest = Sha256::digest(password);
+    digest.as_chunks().0.iter().map(|half| format!("{:032x}", u128::from_be_bytes(*half))).collect()
 }
 
 /// Returns the hash that a rule adds or removes.

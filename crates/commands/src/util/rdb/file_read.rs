@@ -436,6 +436,14 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Appends bytes of the input to `bytes`. Reserves no memory for bytes that the input does not have.
     fn read(&mut self, count: u64) -> Step {
+        // Most reads are of a few bytes, for which `read_to_end` takes far longer than the copy.
+        if let Ok(buffered) = self.input.fill_buf()
+            && let Some(bytes) = buffered.get(..count as usize)
+        {
+            self.bytes.extend_from_slice(bytes);
+            self.input.consume(count as usize);
+            return Ok(());
+        }
         match self.input.by_ref().take(count).read_to_end(&mut self.bytes) {
             Ok(read) if read as u64 == count => Ok(()),
             Ok(_) => Err(self.error("the file is incomplete or damaged: it ends too early")),

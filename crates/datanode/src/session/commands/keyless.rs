@@ -23,15 +23,15 @@ pub(super) enum Placement {
     InTransaction,
 }
 
-/// Whether a command without keys is answered immediately or runs in a task of its own.
+/// Whether a command without keys is answered immediately or runs as a barrier.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StartMode {
     /// The command is answered immediately, without a separate task.
     AtOnce,
-    /// The command may have to wait, for example for other nodes. It runs in a task of its own, and the connection starts no later
+    /// The command may have to wait, for example for other nodes. It runs as a barrier, and the connection starts no later
     /// request until that task ends.
     Barrier,
-    /// The command, such as WAIT, reports on the connection's earlier requests. It starts in a task of its own once they have
+    /// The command, such as WAIT, reports on the connection's earlier requests. It starts as a barrier once they have
     /// finished, and no later request starts until that task ends.
     BarrierWhenIdle,
 }
@@ -61,7 +61,7 @@ pub(crate) fn start(connection: &mut Connection, request: Request<'_>) -> BatchF
     BatchFlow::Continue
 }
 
-/// Decides whether a command without keys is answered immediately or runs in a task of its own. It gets a task unless it certainly
+/// Decides whether a command without keys is answered immediately or runs as a barrier. It is a barrier unless it certainly
 /// needs nothing asynchronous, such as an answer from another node.
 fn start_mode(shared: &ConnectionState, command: NodeCommand, args: Args<'_>) -> StartMode {
     let node = &shared.node;

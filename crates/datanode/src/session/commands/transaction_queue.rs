@@ -306,11 +306,11 @@ pub(super) fn queued(
         }
         return Ok(QueuedCommand::Session(spec, args.to_owned()));
     }
-    let mut bytes = BytesMut::new();
+    let mut bytes = BytesMut::with_capacity(request.length());
     request.write(&mut bytes);
     match spec.run {
         Run::PubSub(PubSub::Publish(_)) => {
-            return Ok(QueuedCommand::Keys { key: None, request: bytes.to_vec() });
+            return Ok(QueuedCommand::Keys { key: None, request: bytes.into() });
         }
         Run::PubSub(PubSub::Channels(_) | PubSub::Count(_) | PubSub::Patterns) => {
             return Ok(QueuedCommand::Session(spec, args.to_owned()));
@@ -332,5 +332,5 @@ pub(super) fn queued(
         return Ok(QueuedCommand::Split(split));
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
-    Ok(QueuedCommand::Keys { key, request: bytes.to_vec() })
+    Ok(QueuedCommand::Keys { key, request: bytes.into() })
 }

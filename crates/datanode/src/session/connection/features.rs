@@ -21,7 +21,7 @@ use crate::util::pool::Pool;
 /// A function that the connection's loop runs on behalf of a command's task, because only the loop has access to the [`Connection`].
 type Callback = Box<dyn FnOnce(&mut Connection)>;
 
-/// The state of a connection's [barrier](crate::session::barrier) command. Such a command runs as a task of its own, and the
+/// The state of a connection's [barrier](crate::session::barrier) command. Such a command runs as a future, and the
 /// connection starts no further request until the task has ended.
 #[derive(Default)]
 pub(crate) struct BarrierState {

@@ -64,8 +64,19 @@ fn an_unordered_pipeline_is_answered_with_one_write_although_its_replies_wait_fo
     assert_one_write(cluster::with().replicas(1).setting("ordered_pipelines", "false").start());
 }
 
+#[test]
+fn barriers_that_need_not_wait_share_the_write_of_their_pipeline() {
+    let [node] = cluster::start();
+    let requests = ["SELECT 0", "WATCH a", "RPUSH list x", "BLPOP list 0", "INCR b"];
+    assert_one_write_for(node, requests.map(str::to_owned));
+}
+
 fn assert_one_write([near, b, c, d]: [Node; 4]) {
-    let requests = [near, b, c, near, d].map(|owner| format!("INCR {}", owner.key()));
+    assert_one_write_for(near, [near, b, c, near, d].map(|owner| format!("INCR {}", owner.key())));
+}
+
+/// The last of the `requests` has to increment a counter.
+fn assert_one_write_for(near: Node, requests: [String; 5]) {
     let mut client = near.connect();
     let mut observer = near.connect();
     let mut writes = || {

@@ -2,6 +2,8 @@
 //!
 //! How many commands there are, subcommands not counted.
 
+use std::sync::OnceLock;
+
 use super::COMMAND_FLAGS;
 use crate::api::prelude::*;
 
@@ -18,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(cx.dispatcher.commands().len() as i64);
+    static COUNT: OnceLock<usize> = OnceLock::new();
+    reply.integer(*COUNT.get_or_init(|| cx.dispatcher.commands().len()) as i64);
     Ok(())
 }

@@ -41,11 +41,13 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         true => Some(name.to_owned()),
         false => has_underscores.then(|| name.replace('-', "_")).filter(|it| wanted(it)),
     };
-    let mut found: Vec<(String, &str)> = Vec::new();
-    for (name, value) in own.iter().map(|(name, it)| (*name, &**it)).chain(FIXED.iter().copied()) {
+    let mut found: Vec<(String, &str)> =
+        own.iter().filter_map(|(name, value)| Some((spelling(name)?, &**value))).collect();
+    found.sort_unstable();
+    for (name, value) in FIXED {
         // A setting of annulet hides the fixed value of the same name.
         let name = spelling(name).filter(|name| found.iter().all(|(known, _)| known != name));
-        found.extend(name.map(|name| (name, value)));
+        found.extend(name.map(|name| (name, *value)));
     }
     reply.map(found.len());
     for (name, value) in found {
