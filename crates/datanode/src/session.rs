@@ -542,8 +542,6 @@ impl ConnectionLoop {
     /// Runs the requests in the input buffer batch by batch, and writes their replies. If the next request
     /// [can start](NextRequest::can_start) afterwards, the connection must first yield to the other connections on its thread.
     fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<()> {
-        // No request may run behind a blocking command that was cancelled without a reply.
-        self.connection.session.closing |= self.connection.record.is_closing();
         if self.connection.shared.held_count.get() > 0 {
             self.connection.shared.release_held();
         }

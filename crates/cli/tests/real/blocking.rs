@@ -28,3 +28,21 @@ fn a_blocked_client_that_closes_its_sending_side_behind_a_long_pipeline_runs_non
         assert_eq!(gone.socket().read(&mut [0]).expect("the end"), 0);
     }
 }
+
+#[test]
+fn nothing_runs_behind_a_blocking_command_that_starts_after_its_client_has_closed_its_sending_side()
+{
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let mut gone = Client::connect(port);
+    let requests: [&[&str]; 3] = [
+        &["EVAL", "for i = 1, 3000000 do end return 7", "1", "key"],
+        &["BLPOP", "empty", "0"],
+        &["INCR", "later"],
+    ];
+    gone.send(&requests.map(resp::request).concat()).expect("it is sent");
+    gone.socket().shutdown(Shutdown::Write).expect("a connection");
+    assert_eq!(gone.read().expect("the script's reply").integer(), 7);
+    gone.read().expect_err("the end");
+    assert_eq!(Client::connect(port).call(&["EXISTS", "later"]).integer(), 0);
+}

@@ -29,7 +29,7 @@ pub(crate) struct BarrierCommand {
     pub(super) args: OwnedArgs,
     /// The position that is reserved for the command's reply in the connection's reply queue.
     pub(super) reply_index: ReplyIndex,
-    /// The statistics that were collected while the command ran. If they contain no duration, the run time of the command's whole task
+    /// The statistics that were collected while the command ran. If they contain no duration, the run time of the whole command
     /// is recorded instead.
     pub(super) report: RefCell<CallReport>,
 }

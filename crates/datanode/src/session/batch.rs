@@ -130,6 +130,8 @@ impl ConnectionLoop {
         let first = self.counters.commands;
         let mut began_micros = None;
         loop {
+            // No request may run behind a blocking command that was cancelled without a reply.
+            self.connection.session.closing |= self.connection.record.is_closing();
             if user_refresh::is_user_stale(&self.connection) {
                 let RequestDispatcher { subscriber, transaction, .. } = &mut self.dispatcher;
                 user_refresh::refresh_user(&mut self.connection, subscriber, transaction);

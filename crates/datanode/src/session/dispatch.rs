@@ -57,7 +57,8 @@ impl RequestDispatcher {
     }
 
     /// Runs the steps that most requests do not need, and then dispatches the request. The steps are the permission check,
-    /// the node's lease, the pause for a switch of a database, CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
+    /// the node's lease, the pause for a switch of a database, CLIENT PAUSE, MONITOR, CLIENT TRACKING, and
+    /// [whether the command is allowed now](Self::is_allowed_now), in this order.
     #[inline(never)]
     pub(super) fn dispatch_slow_path(
         &mut self,

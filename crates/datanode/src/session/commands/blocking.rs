@@ -57,7 +57,7 @@ pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error>
     }
 }
 
-/// Starts a task that runs a blocking command such as BLPOP. The connection's later requests wait until the task ends. The caller has
+/// Runs a blocking command such as BLPOP as a barrier, so the connection's later requests wait until it ends. The caller has
 /// checked that [`timeout`] returns `Some` for the request.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();

@@ -26,13 +26,13 @@ pub(super) enum Placement {
 /// Whether a command without keys is answered immediately or runs as a barrier.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StartMode {
-    /// The command is answered immediately, without a separate task.
+    /// The command is answered immediately.
     AtOnce,
     /// The command may have to wait, for example for other nodes. It runs as a barrier, and the connection starts no later
-    /// request until that task ends.
+    /// request until it ends.
     Barrier,
     /// The command, such as WAIT, reports on the connection's earlier requests. It starts as a barrier once they have
-    /// finished, and no later request starts until that task ends.
+    /// finished, and no later request starts until it ends.
     BarrierWhenIdle,
 }
 

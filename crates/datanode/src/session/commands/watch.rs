@@ -42,7 +42,7 @@ pub(crate) fn new_watcher(node: &Node) -> WatchToken {
     WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64() }
 }
 
-/// Starts a task that runs WATCH. The connection's later requests wait until the task ends. The keys may be on any node, except that a
+/// Runs WATCH as a barrier, so the connection's later requests wait until it ends. The keys may be on any node, except that a
 /// client of the Redis Cluster port may watch only keys of this node.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {

@@ -22,21 +22,20 @@ use crate::util::pool::Pool;
 type Callback = Box<dyn FnOnce(&mut Connection)>;
 
 /// The state of a connection's [barrier](crate::session::barrier) command. Such a command runs as a future, and the
-/// connection starts no further request until the task has ended.
+/// connection starts no further request until it has ended.
 #[derive(Default)]
 pub(crate) struct BarrierState {
-    /// True while the connection has a barrier command: a command that runs as a task and keeps all later requests from starting.
+    /// True while the connection has a barrier command.
     pub(crate) is_running: Cell<bool>,
-    /// True while the barrier command (a command that runs as a task while later requests wait) may still change keys. CLIENT PAUSE
-    /// waits for such a command to end.
+    /// True while the barrier command may still change keys. CLIENT PAUSE waits for such a command to end.
     pub(crate) is_writing: Cell<bool>,
     /// True while the barrier command uses keys and does not block, as SCAN does. A switch of a database's mode waits for it to end.
     pub(crate) uses_keys: Cell<bool>,
     /// True if the client has asked the barrier command to wait, as with BLPOP or WAIT. That time does not count as latency.
     pub(crate) waits_on_purpose: Cell<bool>,
-    /// The memory in bytes that the barrier command uses (a command that runs as a task while later requests wait).
+    /// The memory in bytes that the barrier command uses.
     pub(super) bytes: Cell<usize>,
-    /// A function that a command's task has asked the connection's loop to run, because the task has no access to the `Connection`.
+    /// A function that the barrier command has asked the connection's loop to run, because it has no access to the `Connection`.
     pub(crate) callback: Cell<Option<Callback>>,
     /// The barrier command, from its dispatch until the end of its batch.
     pub(crate) unstarted: Cell<Option<Pin<Box<dyn Future<Output = ()>>>>>,

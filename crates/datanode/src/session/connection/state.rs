@@ -48,7 +48,7 @@ const PART_BYTES_MIN: usize = 256 * 1024;
 /// A command that sends a long reply in parts pauses while at least this many bytes still have to be sent to the client.
 const PARTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A connection's memory is measured again when the memory of its barrier command changes by at least this many bytes at once. A
-/// barrier command runs as a task, while the connection's later requests wait.
+/// barrier command runs while the connection's later requests wait.
 const BARRIER_BYTES_STEP: usize = 1024 * 1024;
 
 /// The shared state of one client connection. It is used by the connection's loop, and by the tasks and connections to other nodes
@@ -259,7 +259,7 @@ impl ConnectionState {
     /// Asks the connection's loop to run `work` on the `Connection`, and returns the result. Returns `None` if the connection ends
     /// first.
     ///
-    /// Only one call may be pending at a time. The caller must therefore be the barrier command, which runs as a task while the
+    /// Only one call may be pending at a time. The caller must therefore be the barrier command, which runs while the
     /// connection's later requests wait.
     pub(crate) async fn on_connection<T: 'static>(
         &self,
@@ -312,8 +312,7 @@ impl ConnectionState {
         if self.barrier.is_writing.get() { self.running_bytes() } else { self.queued().1 }
     }
 
-    /// Records the memory of the barrier command (a command that runs as a task while later requests wait), in bytes. This memory
-    /// counts towards the limit for client buffers.
+    /// Records the memory of the barrier command, in bytes. This memory counts towards the limit for client buffers.
     pub(crate) fn set_barrier_bytes(&self, bytes: usize) {
         if bytes.abs_diff(self.barrier.bytes.replace(bytes)) >= BARRIER_BYTES_STEP {
             // The loop then measures the connection.
@@ -321,7 +320,7 @@ impl ConnectionState {
         }
     }
 
-    /// Adds `bytes` to the recorded memory of the barrier command (a command that runs as a task while later requests wait).
+    /// Adds `bytes` to the recorded memory of the barrier command.
     pub(crate) fn add_barrier_bytes(&self, bytes: usize) {
         self.set_barrier_bytes(self.barrier.bytes.get() + bytes);
     }

@@ -54,7 +54,7 @@ pub(crate) fn is_needed(request: Request<'_>) -> bool {
         && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
-/// Starts a task that runs a large multi-key command in chunks of keys. The connection's later requests wait until the task has ended,
+/// Runs a large multi-key command in chunks of keys, as a barrier. The connection's later requests wait until it has ended,
 /// so that they never see the command half done.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {

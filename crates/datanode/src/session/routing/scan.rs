@@ -21,7 +21,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::Retry;
 
-/// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
+/// Runs one call of SCAN as a barrier, so the connection's later requests wait until it ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let page = run(shared, &OwnedCall::new(command.head, command.args.clone())).await?;

@@ -38,7 +38,7 @@ struct GatherProgress {
     stall: Option<Stall>,
 }
 
-/// Starts a task that runs a command such as DBSIZE or KEYS on all slots. The connection's later requests wait until the task ends.
+/// Runs a command such as DBSIZE or KEYS on all slots, as a barrier. The connection's later requests wait until it ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let gather = run(shared, &OwnedCall::new(command.head, command.args.clone())).await?;
