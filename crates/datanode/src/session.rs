@@ -33,6 +33,7 @@ mod commands;
 mod connection;
 mod dispatch;
 mod large_request;
+mod loop_state;
 mod parking;
 mod retry;
 mod routing;
@@ -51,11 +52,12 @@ use annulet_resp::{Error, Limits, Reply, RequestParser};
 use bytes::BytesMut;
 
 pub(crate) use self::accept::ClientAcceptor;
-use self::batch::{NextRequest, WorkerBuffers};
+use self::batch::WorkerBuffers;
 use self::commands::{client_pause, tracking, user_refresh};
 use self::connection::Connection;
 use self::dispatch::RequestDispatcher;
 use self::large_request::LargeRequest;
+use self::loop_state::{LoopStep, NextRequest, Phase};
 use self::parking::ParkedConnection;
 use self::routing::start;
 use crate::state::clients::admission::SMALL_REQUEST_BYTES;
@@ -120,33 +122,6 @@ async fn serve_until_idle(
 /// Returns the limits on the size of a request. They are lower for a client that has not authenticated.
 fn limits(session: &Session) -> Limits {
     if session.authenticated { Limits::default() } else { Limits::unauthenticated() }
-}
-
-/// Where a connection is in its life. A client that only has closed its sending side is still [`Open`](Self::Open).
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// Replies can reach the client.
-    Open,
-    /// The client has reset the TCP connection. Its writes still run, but no reply can reach it.
-    Reset,
-    /// The loop ends in order to [park](parking) the connection, which stays open.
-    Parking,
-}
-
-/// What a connection's loop does after it has run the requests that it could.
-enum LoopStep {
-    /// Lets the other connections of the thread run, and then goes on.
-    Yield,
-    /// Sleeps, because the client has sent a wrong password.
-    Delay,
-    /// [Waits](ConnectionLoop::wait) with these arguments. The connection ends if that takes longer than `limit`.
-    Wait { read: bool, delay: Option<Duration>, limit: Option<Duration> },
-    /// Closes the connection, which has sent its last reply.
-    Finish,
-    /// Closes the connection, whose buffers take too much memory.
-    Evict,
-    /// Ends without a further reply.
-    Drop,
 }
 
 /// The loop that reads the requests of one connection, runs them, and writes their replies.

@@ -24,8 +24,9 @@ use super::connection::features::{CORKED_BYTES_MAX, Cork};
 use super::connection::latency::{FinishedRuns, RequestRun};
 use super::connection::request::{BatchFlow, Request};
 use super::dispatch::RequestDispatcher;
+use super::loop_state::{NextRequest, Phase};
 use super::routing::start;
-use super::{ConnectionLoop, Phase, barrier};
+use super::{ConnectionLoop, barrier};
 use crate::exec::run;
 use crate::node::Node;
 use crate::util::socket::{self, BufferPool};
@@ -76,27 +77,6 @@ impl ParsedRequest {
     fn is_subscription(&self) -> bool {
         let command = self.spec.map(|spec| spec.run);
         matches!(command, Some(Run::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_))))
-    }
-}
-
-/// The state of a connection's first request that has not started.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum NextRequest {
-    /// The request has not arrived whole, or the connection starts no request for now.
-    Missing,
-    /// The request may have arrived, and could start.
-    Ready,
-    /// The request could start, but the other connections of the thread get their turn first.
-    AfterOthers,
-    /// The request has to wait for earlier requests of its connection.
-    BehindEarlier,
-    /// The connection has too many unfinished commands or unsent replies.
-    WithoutRoom,
-}
-
-impl NextRequest {
-    pub(super) fn can_start(self) -> bool {
-        matches!(self, Self::Ready | Self::AfterOthers)
     }
 }
 
@@ -170,27 +150,14 @@ impl ConnectionLoop {
     /// Runs at most one batch of requests from the input buffer.
     fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> NextRequest {
         self.time_input();
-        let is_delayed = self.connection.session.slowed_down.then_some(NextRequest::Missing);
-        if let Some(next) = is_delayed.or_else(|| self.obstacle()) {
-            if let Some(callback) = self.connection.shared.barrier.callback.take() {
-                callback(&mut self.connection);
-            }
+        if let Some(next) = self.first_obstacle() {
             return next;
-        }
-        if self.connection.socket.input.is_empty() {
-            self.missing_bytes = 0;
-            return NextRequest::Missing;
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
         // The pause is read before the mode, because the commit of a switch changes both at once.
         let is_paused = node.memory.commands.databases.is_paused();
-        // The connection keeps its database number in a switch. A new connection learns the mode and the group in the same way.
-        let db = node.memory.commands.databases.current(self.connection.session.db);
-        if !db.is_identical(self.connection.session.db) {
-            self.connection.session.db = db;
-            self.dispatcher.transaction.note_mode_switch();
-        }
+        self.refresh_database(&node);
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
         let end = self.read_batch(&input, buffers);
@@ -275,6 +242,29 @@ impl ConnectionLoop {
         }
         self.connection.socket.input = input;
         next
+    }
+
+    /// Returns why no batch can begin now, or `None` if one can. A barrier that is in the way gets its callback run.
+    #[inline(always)]
+    fn first_obstacle(&mut self) -> Option<NextRequest> {
+        let is_delayed = self.connection.session.slowed_down.then_some(NextRequest::Missing);
+        if let Some(next) = is_delayed.or_else(|| self.obstacle()) {
+            if let Some(callback) = self.connection.shared.barrier.callback.take() {
+                callback(&mut self.connection);
+            }
+            return Some(next);
+        }
+        self.connection.socket.input.is_empty().then_some(NextRequest::Missing)
+    }
+
+    /// Learns the mode and the key group of the connection's database, whose number stays the same in a switch.
+    #[inline(always)]
+    fn refresh_database(&mut self, node: &Node) {
+        let db = node.memory.commands.databases.current(self.connection.session.db);
+        if !db.is_identical(self.connection.session.db) {
+            self.connection.session.db = db;
+            self.dispatcher.transaction.note_mode_switch();
+        }
     }
 
     /// Notes when the requests in the input were read. Time that the client itself causes does not count as latency.

@@ -7,7 +7,7 @@ use std::task::Context;
 
 use annulet_net::clock;
 
-use super::batch::NextRequest;
+use super::loop_state::NextRequest;
 use super::{ConnectionLoop, READ_AHEAD_BYTES_MAX};
 use crate::state::clients::admission::{SMALL_REQUEST_BYTES, Turn, TurnState};
 use crate::state::clients::buffers::BufferUsage;

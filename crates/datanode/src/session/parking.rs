@@ -21,13 +21,14 @@ use annulet_net::tcp::TcpStream;
 use annulet_resp::RequestParser;
 
 use super::accept::{AcceptedClient, ClientAcceptor};
-use super::batch::{BATCH_REQUESTS_MAX, NextRequest};
+use super::batch::BATCH_REQUESTS_MAX;
 use super::connection::Connection;
 use super::connection::replies::{ReplyIndex, ReplyQueue};
 use super::connection::state::ConnectionState;
 use super::connection::unconfirmed_writes::WriteTrackers;
 use super::dispatch::RequestDispatcher;
-use super::{ConnectionLoop, Phase, limits};
+use super::loop_state::{NextRequest, Phase};
+use super::{ConnectionLoop, limits};
 use crate::state::clients::Client;
 use crate::state::clients::buffers::BufferUsage;
 use crate::state::stats::ConnectionCounters;

@@ -11,7 +11,7 @@ use super::{File, Finding};
 const FOLDER_ORDERS: &[(&str, &str)] = &[
     (
         "session",
-        "parking accept|batch|large_request dispatch commands routing barrier connection retry",
+        "parking accept|batch|large_request dispatch commands routing barrier connection loop_state|retry",
     ),
     ("tasks", "control drain|migration|mode_switch|persistence|replication"),
     ("peer", "server forwarded requests link"),

@@ -21,7 +21,7 @@ use super::wait;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time-out for `annulet status --wait`, in seconds.
 const SETTLE_TIMEOUT_S: &str = "80";
-/// The same with [long timeouts](wait::has_long_timeouts).
+/// The time-out for `annulet status --wait` with [long timeouts](wait::has_long_timeouts).
 const LONG_SETTLE_TIMEOUT_S: &str = "240";
 /// An environment variable and its value.
 pub(crate) type Variable = (&'static str, &'static str);
