@@ -46,3 +46,13 @@ fn nothing_runs_behind_a_blocking_command_that_starts_after_its_client_has_close
     gone.read().expect_err("the end");
     assert_eq!(Client::connect(port).call(&["EXISTS", "later"]).integer(), 0);
 }
+
+#[test]
+fn too_many_keys_are_refused_also_if_one_has_an_element() {
+    let cluster = Cluster::start(1);
+    let mut client = Client::connect(cluster.ports()[0]);
+    client.call(&["RPUSH", "0", "element"]);
+    let keys = (0..=4096).map(|key| key.to_string());
+    let request = Vec::from_iter(["BLPOP".to_owned()].into_iter().chain(keys).chain(["0".into()]));
+    assert_eq!(client.call(&request).text(), "ERR BLPOP takes at most 4096 keys");
+}

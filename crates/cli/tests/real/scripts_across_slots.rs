@@ -180,3 +180,17 @@ async fn the_rust_client_sends_scripts_and_blocking_pops_with_any_keys()
     }
     Ok(())
 }
+
+#[test]
+fn only_a_script_that_compiles_exists_on_any_node() {
+    let cluster = Cluster::start(2);
+    let mut client = Client::connect(cluster.ports()[0]);
+    let sha1s = [("return (", true), ("return 1", false)].map(|(text, fails)| {
+        assert_eq!(client.call(&["EVAL", text, "1", "key"]).is_error(), fails);
+        client.call(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", text]).text()
+    });
+    for port in cluster.ports().into_iter().rev() {
+        let found = Client::connect(port).call(&["SCRIPT", "EXISTS", &sha1s[0], &sha1s[1]]);
+        assert_eq!(found.items(), [0, 1].map(Value::Integer));
+    }
+}

@@ -36,6 +36,8 @@ pub struct CachedScript {
     pub script: Arc<Script>,
     /// Whether SCRIPT LOAD has stored it, so that it is never evicted.
     pub is_loaded: bool,
+    /// Whether this node knows that its text compiles.
+    pub is_checked: bool,
     /// Its position in the order of insertion, from 1.
     pub sequence: u64,
 }
@@ -91,9 +93,13 @@ impl ScriptCache {
         state.evict(sha1);
         state.sequence += 1;
         let sequence = state.sequence;
-        state
-            .scripts
-            .insert(sha1, CachedScript { script: Arc::clone(&script), is_loaded, sequence });
+        let cached = CachedScript {
+            script: Arc::clone(&script),
+            is_loaded,
+            is_checked: is_loaded,
+            sequence,
+        };
+        state.scripts.insert(sha1, cached);
         state.by_length.insert(text.len(), sha1);
         if is_loaded {
             state.loaded_bytes += bytes;
@@ -103,6 +109,15 @@ impl ScriptCache {
             state.evict_to_limit();
         }
         Ok(script)
+    }
+
+    /// Marks a script as [checked](CachedScript::is_checked) if it `compiles`, and removes it otherwise.
+    pub fn note_check(&self, sha1: Sha1, compiles: bool) {
+        let mut state = self.write();
+        match state.scripts.get_mut(&sha1) {
+            Some(cached) if compiles => cached.is_checked = true,
+            _ => state.evict(sha1),
+        }
     }
 
     /// Checks that the loaded scripts would take at most `bytes_max` bytes with `text` among them. [`insert`](Self::insert)

@@ -224,7 +224,9 @@ impl RequestDispatcher {
             // All others begin when the earlier requests have ended.
             _ if !is_idle => return BatchFlow::Hold,
             Run::PubSub(command) => return self.subscriber.run(connection, node, command, request),
-            Run::Blocking(_) if start::pop_at_once(connection, node, &request) => {}
+            Run::Blocking(_)
+                if args.len() <= blocking::KEYS_MAX
+                    && start::pop_at_once(connection, node, &request) => {}
             Run::Blocking(_) => blocking::spawn(&connection.shared, request),
             Run::Keys(_) | Run::Split { .. } => chunked::spawn(&connection.shared, request),
             Run::Slots { .. } => scatter_gather::spawn(&connection.shared, request),

@@ -44,7 +44,7 @@ use crate::util::notify::{self, Cancellation};
 
 /// A blocking command such as BLPOP may name at most this many keys. Each key takes memory on the node that owns it. The client may be
 /// connected to another node, so the owner cannot disconnect it to free that memory.
-const KEYS_MAX: usize = 4096;
+pub(crate) const KEYS_MAX: usize = 4096;
 /// The estimated bytes that a blocked command such as BLPOP takes per key, on the node that owns the keys.
 const WAITING_KEY_BYTES: usize = 512;
 

@@ -62,7 +62,12 @@ pub(super) async fn exists(
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {
     let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
-    let _scripts = scripts::fetch(&shared.node, sha1s).await;
+    let node = &shared.node;
+    let scripts = scripts::fetch(node, sha1s).await;
+    // The text of an EVAL is cached before it is compiled.
+    for script in scripts.iter().filter(|it| !it.is_checked).map(|it| &it.script) {
+        node.scripts.cache.note_check(script.sha1(), compile(node, script.text()).await.is_ok());
+    }
     local::run_on_connection(shared, spec, args).await
 }
 
