@@ -36,7 +36,7 @@ fn nothing_runs_behind_a_blocking_command_that_starts_after_its_client_has_close
     let port = cluster.ports()[0];
     let mut gone = Client::connect(port);
     let requests: [&[&str]; 3] = [
-        &["EVAL", "for i = 1, 3000000 do end return 7", "1", "key"],
+        &["EVAL", "for i = 1, 30000000 do end return 7", "1", "key"],
         &["BLPOP", "empty", "0"],
         &["INCR", "later"],
     ];
