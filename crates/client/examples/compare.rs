@@ -14,7 +14,7 @@ type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 async fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments == ["--version"] {
-        println!("the release of Cargo.lock");
+        println!("the redis-rs that Cargo.lock names");
         return Ok(());
     }
     let [library, url, tasks, rounds, value_bytes] = &arguments[..] else {
