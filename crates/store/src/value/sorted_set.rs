@@ -25,6 +25,10 @@ use score::{from_ordered, sort_key, to_ordered};
 use view::Pages;
 pub use view::{SortedSetRange, SortedSetView};
 
+/// An edit that adds this many members to an empty set builds whole pages of them. Further members are inserted one by one, which needs no
+/// temporary memory.
+const BULK_LOAD_ROWS: Range<usize> = 4..16 * 1024;
+
 /// A sorted set. Members with equal scores are ordered by their bytes.
 #[derive(Clone, Default)]
 pub struct SortedSet {
@@ -65,9 +69,13 @@ impl Collection for SortedSet {
         let mut change = SortedSetChange::default();
         match edit {
             SortedSetEdit::Add(members) => {
-                for (score, member) in members.filter(|(score, _)| !score.is_nan()) {
-                    self.add(Row { score: to_ordered(score), member }, &mut change);
+                let rows = members
+                    .filter(|(score, _)| !score.is_nan())
+                    .map(|(score, member)| Row { score: to_ordered(score), member });
+                if self.is_gone() && rows.clone().nth(BULK_LOAD_ROWS.start - 1).is_some() {
+                    change.added = self.bulk_load(rows.clone().take(BULK_LOAD_ROWS.end).collect());
                 }
+                rows.skip(change.added).for_each(|row| self.add(row, &mut change));
             }
             SortedSetEdit::Remove(members) => {
                 change.removed = members.map(|member| usize::from(self.remove(member))).sum();
@@ -157,6 +165,21 @@ impl SortedSet {
         page.find(row).map(|index| start + index).map_err(|index| start + index)
     }
 
+    /// Fills an empty set with rows, and returns their number. Does nothing if a member occurs twice.
+    fn bulk_load(&mut self, mut rows: Vec<Row<'_>>) -> usize {
+        if foldhash::HashSet::from_iter(rows.iter().map(|row| row.member)).len() < rows.len() {
+            return 0;
+        }
+        rows.sort_unstable_by_key(|row| row.key());
+        let mut rest = &rows[..];
+        while let Some(page) = Page::of_first_rows(rest) {
+            rest = &rest[page.len()..];
+            self.pages.push(page);
+        }
+        self.adapt_index();
+        rows.len()
+    }
+
     fn add(&mut self, new: Row<'_>, change: &mut SortedSetChange) {
         let hash = self.index.is_some().then(|| MemberHash::of(new.member));
         let old = match (&self.index, hash) {
@@ -243,11 +266,8 @@ impl SortedSet {
     fn adapt_index(&mut self) {
         let is_needed = self.pages.only_page().is_none();
         if is_needed && self.index.is_none() {
-            let mut index = ScoreIndex::default();
-            for row in rows(&self.pages, 0..self.pages.len()) {
-                index.insert(MemberHash::of(row.member), row.score);
-            }
-            self.index = Some(index);
+            let rows = rows(&self.pages, 0..self.pages.len());
+            self.index = Some(ScoreIndex::of(rows.map(|it| (MemberHash::of(it.member), it.score))));
         } else if !is_needed {
             self.index = None;
         }

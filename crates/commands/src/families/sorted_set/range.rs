@@ -26,6 +26,9 @@ use super::write_members;
 use crate::api::prelude::*;
 use crate::util::listpack_scores::with_stored_scores;
 
+/// ZRANGESTORE copies this many members between two checks of the result's size.
+const STORED_CHUNK_MEMBERS: usize = 8192;
+
 pub(crate) const ZRANGE: Spec = Spec {
     name: "zrange",
     summary: "Returns a range of members, by rank, by score or in lexicographical order.",
@@ -214,8 +217,12 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let set = source.view();
     let positions = if set.is_empty() { 0..0 } else { query.positions(set) };
     let mut stored = SortedSet::default();
-    for (member, score) in set.range(positions) {
-        stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
+    for first in positions.clone().step_by(STORED_CHUNK_MEMBERS) {
+        let chunk = set.range(first..positions.end).take(STORED_CHUNK_MEMBERS);
+        let pairs = Vec::from_iter(chunk.map(|(member, score)| (score, member)));
+        let member_bytes: u64 = pairs.iter().map(|(_, member)| member.len() as u64).sum();
+        cx.check_foreign_result(stored.heap_bytes() + member_bytes)?;
+        stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&pairs)));
         cx.check_foreign_result(stored.heap_bytes())?;
     }
     reply.integer(stored.view().len() as i64);

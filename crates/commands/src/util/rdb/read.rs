@@ -19,6 +19,9 @@ use crate::util::listpack_scores::with_stored_scores;
 /// From this version on, the payload is one of Valkey, which has types of its own.
 pub(super) const VALKEY_VERSION_MIN: u16 = 80;
 
+/// The members of a sorted set are decoded and added in chunks of this many.
+const CHUNK_MEMBERS: usize = 8192;
+
 /// The value of a payload.
 pub(crate) enum DecodedValue {
     String(Arc<Vec<u8>>),
@@ -248,14 +251,21 @@ fn packed_hash_with_deadlines<'a>(
     Some(hash.into())
 }
 
-/// Adds a member; `None` if the set has it already, or the score is no number.
-fn add(limit: &SizeLimit, set: &mut SortedSet, member: &[u8], score: f64) -> Option<()> {
-    let pair = [(score, member)];
-    let edit = SortedSetEdit::Add(ScoredMembers::Given(&pair));
-    let before = set.view().len();
-    (!score.is_nan()).then_some(())?;
-    limit.apply(set, edit)?;
-    (set.view().len() > before).then_some(())
+/// Makes a sorted set; `None` if a member comes twice, or a score is no number.
+fn scored_members<'a>(
+    limit: &SizeLimit,
+    mut members: impl Iterator<Item = Option<(Element<'a>, f64)>>,
+) -> Option<SortedSet> {
+    let mut set = SortedSet::default();
+    loop {
+        let chunk: Vec<_> = members.by_ref().take(CHUNK_MEMBERS).collect::<Option<_>>()?;
+        let pairs = Vec::from_iter(chunk.iter().map(|(member, score)| (*score, &**member)));
+        let change = limit.apply(&mut set, SortedSetEdit::Add(ScoredMembers::Given(&pairs)))?;
+        (change.added == chunk.len()).then_some(())?;
+        if chunk.len() < CHUNK_MEMBERS {
+            return Some(set);
+        }
+    }
 }
 
 fn sorted_set(
@@ -263,12 +273,8 @@ fn sorted_set(
     reader: &mut PayloadReader<'_>,
     score: impl Fn(&mut PayloadReader<'_>) -> Option<f64>,
 ) -> Option<AnyCollection> {
-    let mut set = SortedSet::default();
-    for _ in 0..reader.count()? {
-        let member = reader.string(limit)?;
-        add(limit, &mut set, &member, score(reader)?)?;
-    }
-    Some(with_stored_scores(set).into())
+    let members = (0..reader.count()?).map(|_| Some((reader.string(limit)?, score(reader)?)));
+    Some(with_stored_scores(scored_members(limit, members)?).into())
 }
 
 /// Makes a sorted set of members and scores in turn.
@@ -276,11 +282,11 @@ fn packed_sorted_set<'a>(
     limit: &SizeLimit,
     mut elements: impl Iterator<Item = Option<Element<'a>>>,
 ) -> Option<AnyCollection> {
-    let mut set = SortedSet::default();
-    while let Some(member) = elements.next() {
-        add(limit, &mut set, &member?, double::parse(&elements.next()??)?)?;
-    }
-    Some(set.into())
+    let members = std::iter::from_fn(|| {
+        let member = elements.next()?;
+        Some(member.zip(elements.next().flatten().and_then(|score| double::parse(&score))))
+    });
+    scored_members(limit, members).map(Into::into)
 }
 
 /// Reads a score as Redis wrote it before version 4: its length and its text, or one byte for what has no digits.

@@ -71,6 +71,15 @@ pub(super) struct ScoreIndex {
 struct Page(Vec<Row>);
 
 impl ScoreIndex {
+    /// Builds the index of members with these hashes and scores.
+    pub(super) fn of(members: impl Iterator<Item = (MemberHash, u64)>) -> ScoreIndex {
+        let mut all: Vec<_> = members.map(|(hash, score)| hash.row(score)).collect();
+        all.sort_unstable_by_key(|row| row.key());
+        let mut rows = Tree::default();
+        all.chunks(ROWS_MAX).for_each(|chunk| rows.push(Page(chunk.to_vec())));
+        ScoreIndex { rows }
+    }
+
     /// See [`Tree::reallocate`].
     pub(super) fn reallocate(&mut self, position: usize) -> Option<usize> {
         self.rows.reallocate(position)

@@ -155,6 +155,21 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    fn a_bulk_load_gives_the_same_set_as_single_members(
+        scores in prop::collection::btree_map(0..2000_u16, score(), 0..700),
+        is_short in any::<bool>(),
+        later in steps(),
+    ) {
+        let first = scores.iter().filter(|(seed, _)| !is_short || !seed.is_multiple_of(23));
+        let first = Step::Add(first.map(|(seed, score)| (*score, *seed)).collect());
+        let (mut set, mut copy, mut model) = Default::default();
+        for step in [first].iter().chain(later.iter().take(5)) {
+            apply(&mut set, &mut copy, &mut model, step);
+            check(&set, &model);
+        }
+    }
+
+    #[test]
     fn a_sorted_set_is_the_map_that_is_changed_alike(steps in steps(), bytes_max in 1..5000_usize) {
         let mut set = SortedSet::default();
         let mut target = SortedSet::default();
@@ -241,5 +256,21 @@ fn zeros_of_both_signs_are_equal_scores_across_pages() {
         assert_eq!((position, score.to_bits()), (0, zero(number).to_bits()));
         let row = (-score, &name[..]);
         assert_eq!(set.apply(SortedSetEdit::RemoveBetween { first: row, last: row }).removed, 1);
+    }
+}
+
+#[test]
+fn a_bulk_load_takes_no_more_memory_than_single_members() {
+    for len in [4, 100, 128, 129, 1000, BULK_LOAD_ROWS.end + 10] {
+        let members = Vec::from_iter((0..len).map(|number| format!("member:{number}")));
+        let pairs = Vec::from_iter((1..).map(f64::from).zip(members.iter().map(String::as_bytes)));
+        let [mut at_once, mut one_by_one] = [(); 2].map(|()| SortedSet::default());
+        assert_eq!(at_once.apply(SortedSetEdit::Add(ScoredMembers::Given(&pairs))).added, len);
+        for pair in pairs.chunks(1) {
+            one_by_one.apply(SortedSetEdit::Add(ScoredMembers::Given(pair)));
+        }
+        assert!(at_once.view().iter().eq(one_by_one.view().iter()));
+        assert_eq!(at_once.packed().is_some(), one_by_one.packed().is_some(), "{len}");
+        assert!(at_once.heap_bytes() <= one_by_one.heap_bytes() * 21 / 20, "{len}");
     }
 }
