@@ -222,7 +222,9 @@ impl Import<'_> {
         let mut loaded = LoadedKeys::default();
         let mut pacer = CompressionPacer::new(&self.args.load.node, &counters);
         for snapshot in snapshots {
-            snapshot.load(&mut self.target, &mut pacer, i64::MIN, &mut loaded, self.stop).await?;
+            snapshot
+                .load(&self.report, &mut self.target, &mut pacer, i64::MIN, &mut loaded, self.stop)
+                .await?;
         }
         LossCounters::wait_for_delayed_evictions(&self.args.load.node, &mut self.target).await?;
         counters.check(&self.args.load.node, &mut self.target).await?;

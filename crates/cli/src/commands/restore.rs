@@ -73,7 +73,7 @@ async fn fill(
     for file in sources.iter().filter_map(|source| source.snapshot.as_ref()) {
         // A later command may have removed a deadline before it passed.
         let now_ms = if file.has_later_writes { i64::MIN } else { earliest_time(target).await };
-        file.load(target, &mut pacer, now_ms, &mut loaded, stop).await?;
+        file.load(report, target, &mut pacer, now_ms, &mut loaded, stop).await?;
     }
     let mut has_all_keys = Ok(());
     let has_commands = sources.iter().any(RestoreSource::has_commands);

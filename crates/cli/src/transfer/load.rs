@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufReader, Seek};
+use std::mem::take;
 
 use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable};
 use annulet_net::clock;
 use annulet_ring::Slot;
+use tokio::sync::mpsc;
 
 use super::args::LoadArgs;
 use super::compression::{CompressionEstimate, CompressionPacer};
@@ -15,7 +17,7 @@ use super::databases::{DatabaseMap, NO_SUCH_DATABASE};
 use super::functions::SourceLibraries;
 use super::loss::LossCounters;
 use super::skipped_keys::SkippedKeys;
-use super::target::{KeyCounts, Target};
+use super::target::{KeyCounts, QUEUE_BYTES_MAX, QUEUE_COMMANDS_MAX, Target};
 use super::{StopRequest, deadlines, info_field};
 use crate::error::{CliError, CliResult};
 use crate::output::{ProgressReporter, count, size};
@@ -237,7 +239,7 @@ impl RdbFile {
                             .add(&key);
                     }
                     let has_ids = has_idempotent_ids(&key.payload);
-                    let reason = match plan(&mut key, databases, self.has_later_writes) {
+                    let reason = match self.plan(&mut key, databases, true) {
                         Ok(None) => {
                             // A source that has written an empty key also counts it.
                             report.has_skipped_keys = true;
@@ -276,64 +278,91 @@ impl RdbFile {
     /// `expired_before`, in milliseconds since 1970.
     pub(crate) async fn load(
         &self,
+        report: &CheckReport,
         target: &mut Target,
         pacer: &mut CompressionPacer<'_>,
         expired_before: i64,
         loaded: &mut LoadedKeys,
         stop: &StopRequest,
     ) -> CliResult {
-        let mut pass = self.pass("loading")?;
-        while let Some(record) = pass.next(stop)? {
-            let RdbRecord::Key(mut key) = record else { continue };
-            // A string that the file has compressed takes more memory than its command.
-            let string_bytes = key.string_length();
-            let Ok(Some((db, plan))) = plan(&mut key, &target.databases, self.has_later_writes)
-            else {
-                continue;
-            };
-            if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
-                loaded.expired += 1;
-                continue;
+        let databases = &target.databases.clone();
+        let (sender, mut receiver) = mpsc::channel(1);
+        // It runs while `write` waits for the node, and ends early only by its own error or that of `write`.
+        let read = async move {
+            let mut pass = self.pass("loading")?;
+            let mut batch = Vec::new();
+            let mut batch_bytes = 0;
+            while let Some(record) = pass.next(stop)? {
+                let RdbRecord::Key(mut key) = record else { continue };
+                // A string that the file has compressed takes more memory than its command.
+                let mut plain_bytes = key.string_length();
+                // If the first pass has found every value valid and not empty, the node is the next to decode them.
+                let Ok(Some((db, plan))) = self.plan(&mut key, databases, report.has_skipped_keys)
+                else {
+                    continue;
+                };
+                if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
+                    loaded.expired += 1;
+                    continue;
+                }
+                loaded.counts[usize::from(db)] += 1;
+                for (index, mut words) in plan.commands(&key.key, key.expires_at).enumerate() {
+                    loaded.has_values_in_parts |= index > 0;
+                    deadlines::suspend(&mut words, self.has_later_writes)
+                        .map_err(|reason| self.failed(reason))?;
+                    let bytes: usize = words.iter().map(|word| word.len()).sum();
+                    let words = Vec::from_iter(words.into_iter().map(|it| it.into_owned().into()));
+                    batch.push((db, words, plain_bytes.take().unwrap_or(0).max(bytes as u64)));
+                    batch_bytes += bytes;
+                    if batch.len() >= QUEUE_COMMANDS_MAX || batch_bytes >= QUEUE_BYTES_MAX {
+                        let Ok(()) = sender.send(take(&mut batch)).await else { return Ok(()) };
+                        batch_bytes = 0;
+                    }
+                }
             }
-            loaded.counts[usize::from(db)] += 1;
-            for (index, mut words) in plan.commands(&key.key, key.expires_at).enumerate() {
-                loaded.has_values_in_parts |= index > 0;
-                deadlines::suspend(&mut words, self.has_later_writes)
-                    .map_err(|reason| self.failed(reason))?;
-                let bytes = words.iter().map(|word| word.len() as u64).sum::<u64>();
-                target.push(db, words).await?;
-                let plain_bytes = string_bytes.filter(|_| index == 0).unwrap_or(0);
-                pacer.pace(target, bytes.max(plain_bytes), stop).await?;
+            _ = sender.send(batch).await;
+            Ok(())
+        };
+        let write = async move {
+            while let Some(batch) = receiver.recv().await {
+                for (db, words, bytes) in batch {
+                    target.push(db, words).await?;
+                    pacer.pace(target, bytes, stop).await?;
+                }
             }
-        }
-        target.send_queue().await.map(drop)
+            target.send_queue().await.map(drop)
+        };
+        // `write` is never cancelled, so no command is under way when the caller resumes expiry.
+        let (written, read) = tokio::join!(write, read);
+        written.and(read)
     }
-}
 
-/// Takes the payload of a key, and returns its database and how to restore it, or the reason why annulet cannot hold it.
-/// Returns `None` for a collection without elements, which is left out as in Redis.
-fn plan(
-    key: &mut RdbKey,
-    databases: &DatabaseMap,
-    has_later_writes: bool,
-) -> Result<Option<(u8, RestorePlan)>, String> {
-    let db = databases.target(key.db).ok_or(NO_SUCH_DATABASE)?;
-    let invalid = |error| {
-        format!(
-            "its value is damaged, or in a format that annulet lacks, such as a stream after XNACK ({error})"
-        )
-    };
-    let plan = RestorePlan::new(std::mem::take(&mut key.payload)).map_err(invalid)?;
-    if plan.check_is_empty().map_err(invalid)? {
-        return Ok(None);
+    /// Takes the payload of a key, and returns its database and how to restore it, or the reason why annulet cannot hold it.
+    /// If it `decodes` the value, it returns `None` for a collection without elements, which is left out as in Redis.
+    fn plan(
+        &self,
+        key: &mut RdbKey,
+        databases: &DatabaseMap,
+        decodes: bool,
+    ) -> Result<Option<(u8, RestorePlan)>, String> {
+        let db = databases.target(key.db).ok_or(NO_SUCH_DATABASE)?;
+        let invalid = |error| {
+            format!(
+                "its value is damaged, or in a format that annulet lacks, such as a stream after XNACK ({error})"
+            )
+        };
+        let plan = RestorePlan::new(take(&mut key.payload)).map_err(invalid)?;
+        if decodes && plan.check_is_empty().map_err(invalid)? {
+            return Ok(None);
+        }
+        key.expires_at
+            .map(|deadline| deadlines::suspended(deadline, false, self.has_later_writes))
+            .transpose()?;
+        for deadline in plan.field_deadlines() {
+            deadlines::suspended(deadline.cast_signed(), true, self.has_later_writes)?;
+        }
+        Ok(Some((db, plan)))
     }
-    key.expires_at
-        .map(|deadline| deadlines::suspended(deadline, false, has_later_writes))
-        .transpose()?;
-    for deadline in plan.field_deadlines() {
-        deadlines::suspended(deadline.cast_signed(), true, has_later_writes)?;
-    }
-    Ok(Some((db, plan)))
 }
 
 /// Prints to stderr that annulet cannot hold something of `source`.

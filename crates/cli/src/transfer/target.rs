@@ -23,8 +23,8 @@ pub(crate) const MODE_CHANGED: &str = "a database was sharded or unsharded meanw
 /// Asks for the sections of INFO that are needed. The section `keyspace` would wait for other nodes.
 const INFO: [&str; 6] = ["INFO", "server", "memory", "annulet", "compression", "spill"];
 /// Queued commands are sent when they are this many, or have this many bytes.
-const QUEUE_COMMANDS_MAX: usize = 1024;
-const QUEUE_BYTES_MAX: usize = 1024 * 1024;
+pub(super) const QUEUE_COMMANDS_MAX: usize = 1024;
+pub(super) const QUEUE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The number of keys in each database.
 pub(crate) type KeyCounts = [u64; DATABASES as usize];

@@ -23,6 +23,9 @@ use super::{CHECKSUM, opcodes, types};
 const MODULE_NAME_CHARACTERS: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
+/// The initial size of the buffer for one record, in bytes.
+const RECORD_BYTES: usize = 256;
+
 /// Returns a key or another name for a message: its first 200 bytes, with escapes for those that are not printable ASCII.
 pub fn printable(name: &[u8]) -> String {
     match name.split_at_checked(200) {
@@ -184,7 +187,7 @@ impl<R: BufRead> RdbReader<R> {
     /// When the input fails, is damaged or incomplete, or has a record whose length is not known.
     pub fn next_record(&mut self) -> Result<Option<RdbRecord>, RdbError> {
         loop {
-            self.take_bytes();
+            self.sum_bytes();
             let unsupported =
                 |description| Ok(Some(RdbRecord::Unsupported { description, is_key: false }));
             match self.byte()? {
@@ -239,7 +242,7 @@ impl<R: BufRead> RdbReader<R> {
         let name = || format!("the key '{}' of database {db}", printable(&key));
         let named =
             |error: RdbError| RdbError { reason: format!("{}: {}", name(), error.reason), ..error };
-        self.take_bytes();
+        self.sum_bytes();
         if kind == types::MODULE {
             let module = self.module_value().map_err(named)?;
             let description = format!("{}: its type '{module}' belongs to a module", name());
@@ -251,7 +254,9 @@ impl<R: BufRead> RdbReader<R> {
                 format!("{}: its slot was still being migrated from another server", name());
             return Ok(RdbRecord::Unsupported { description, is_key: true });
         }
-        let mut payload = self.take_bytes();
+        self.checksum.update(&self.bytes);
+        self.summed += self.bytes.len() as u64;
+        let mut payload = std::mem::replace(&mut self.bytes, Vec::with_capacity(RECORD_BYTES));
         payload.reserve_exact(1 + super::FOOTER_BYTES);
         payload.insert(0, kind);
         payload.extend(self.version.to_le_bytes());
@@ -347,7 +352,7 @@ impl<R: BufRead> RdbReader<R> {
     /// Reads past the numbers and strings of a module, up to their end mark.
     fn module_data(&mut self) -> Step {
         loop {
-            self.take_bytes();
+            self.sum_bytes();
             match self.number()? {
                 0 => return Ok(()),
                 1 | 2 => self.numbers(1)?,
@@ -361,7 +366,7 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Verifies the checksum, and that nothing follows it.
     fn finish(&mut self) -> Step {
-        self.take_bytes();
+        self.sum_bytes();
         let expected = self.checksum.clone().finalize();
         // A server with `rdbchecksum no` writes 0.
         if self.version >= 5 && ![0, expected].contains(&u64::from_le_bytes(self.array()?)) {
@@ -451,11 +456,11 @@ impl<R: BufRead> RdbReader<R> {
         }
     }
 
-    /// Returns the bytes read since the last call, and adds them to the checksum.
-    fn take_bytes(&mut self) -> Vec<u8> {
+    /// Adds the bytes read since the last call to the checksum, and forgets them.
+    fn sum_bytes(&mut self) {
         self.checksum.update(&self.bytes);
         self.summed += self.bytes.len() as u64;
-        std::mem::take(&mut self.bytes)
+        self.bytes.clear();
     }
 
     fn damaged(&self) -> RdbError {
