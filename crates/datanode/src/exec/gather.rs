@@ -182,10 +182,9 @@ pub(crate) async fn gather_local(
     mut progress: impl FnMut(PartialGather),
 ) -> Result<PartialGather, Error> {
     let mut part = PartialGather::default();
-    let random = random::u64();
-    let mut reported_at = clock::boot_millis();
-    let mut reported_bytes = 0;
+    let (mut reported_at, mut reported_bytes) = (clock::boot_millis(), 0);
     let Run::Slots { check, selection, slot: run, .. } = call.spec.run else { return Ok(part) };
+    let random = if selection == SlotSelection::Random { random::u64() } else { 0 };
     let pattern = check(call.args)?;
     // Only KEYS has a pattern.
     let lists_keys = pattern.is_some() && !slots.is_empty();
@@ -199,9 +198,10 @@ pub(crate) async fn gather_local(
     part.gather.count = count.cast_signed();
     part.done = if sample.is_none() { counted.clone() } else { SlotSet::new() };
     let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| to_visit.iter().next());
+    let mut slot_keys = usize::MAX;
     while let Some(slot) = next_slot {
         let represented_keys = sample.filter(|(it, _)| *it == slot).map_or(0, |(_, keys)| keys);
-        node.slots.keyspace().prefetch_following_slots(slot);
+        node.slots.keyspace().prefetch_following_slots(slot, slot_keys);
         let mark = part.gather.mark();
         let mut next = Some(0);
         while let Some(position) = next {
@@ -209,7 +209,7 @@ pub(crate) async fn gather_local(
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
                 check_flush(node, call)?;
                 Ok(locked.step(call, position, random, hash_slots, |it| {
-                    it.represented_keys = represented_keys;
+                    (it.represented_keys, slot_keys) = (represented_keys, it.entries.total_len());
                     run(it, call.args, &mut part.gather)
                 }))
             })
@@ -247,7 +247,7 @@ pub(crate) async fn gather_local(
                 }
                 part.gather.check_key_list(key_list_bytes_max.saturating_sub(reported_bytes))?;
             }
-            if time_slice.step().await {
+            if time_slice.step_over_slot(slot_keys).await {
                 node.memory.lazy_free.free(take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {

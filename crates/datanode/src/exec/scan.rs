@@ -74,16 +74,18 @@ pub(crate) async fn scan_local(
     let mut obstacle = None;
     let mut stops: Option<ScanStops> = None;
     let mut may_skip = true;
+    let mut slot_keys = usize::MAX;
     while let Some(cursor) = page.next
         && cursor.slot() <= last
         && !scan.is_done(page)
     {
         // A scan of a sharded database makes no slot hot, and has too many short steps to time them.
         let began_nanos = call.db.is_unsharded().then(clock::monotonic_nanos);
-        node.slots.keyspace().prefetch_following_slots(cursor.slot());
+        node.slots.keyspace().prefetch_following_slots(cursor.slot(), slot_keys);
         let mut invocation = Invocation::new(node);
         let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {
             locked.step(call, 0, 0, None, |slot| {
+                slot_keys = slot.entries.total_len();
                 scan.step(slot, page);
                 slot.entries.len(call.db) == 0
             })
@@ -117,7 +119,7 @@ pub(crate) async fn scan_local(
         while !scan.compare(page, COMPARED_BYTES_MAX) {
             slice.step().await;
         }
-        slice.step().await;
+        slice.step_over_slot(slot_keys).await;
     }
     Gated::new(obstacle, hold).open(&node.pubsub, &node.network, false).await
 }

@@ -7,6 +7,11 @@ const SLICE_MICROS: u64 = 250;
 /// Steps after which other tasks run in any case: in the simulator work takes no time.
 const STEPS_MAX: u32 = 128;
 
+/// A visit of a slot with at most this many keys takes about as long as reading the clock. So the clock is read only after every
+/// [`UNTIMED_STEPS`]th such visit.
+const FEW_KEYS: usize = 4;
+const UNTIMED_STEPS: u32 = 16;
+
 /// Long work that is done in steps, with pauses for other tasks of its thread.
 pub(crate) struct TimeSlice {
     began_micros: u64,
@@ -29,6 +34,15 @@ impl TimeSlice {
             *self = Self::new();
         }
         is_over
+    }
+
+    /// Works like [`step`](Self::step), after the visit of a slot that had this many keys.
+    pub(crate) async fn step_over_slot(&mut self, keys: usize) -> bool {
+        if keys <= FEW_KEYS && !(self.steps + 1).is_multiple_of(UNTIMED_STEPS) {
+            self.steps += 1;
+            return false;
+        }
+        self.step().await
     }
 }
 
