@@ -54,6 +54,14 @@ class Process(subprocess.Popen):
         # Linux's id for the CPU clock of a process, as clock_getcpuclockid(3) returns it.
         return time.clock_gettime(~self.pid << 3 | 2)
 
+    def has_runnable_thread(self) -> bool:
+        """Whether one of its threads runs, or waits for a processor."""
+        states = []
+        for thread in pathlib.Path(f"/proc/{self.pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                states.append((thread / "stat").read_text().rpartition(")")[2].split()[0])
+        return "R" in states
+
     def remote_ports(self):
         """The ports to which the process has TCP connections over IPv4."""
         sockets = set()

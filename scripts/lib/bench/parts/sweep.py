@@ -63,7 +63,10 @@ class Target:
 
     def _settled_cpu_seconds(self) -> float:
         # The kernel adds the time of a thread when that goes to sleep, which is a moment after its last reply.
+        # Valkey's thread for large values may go on freeing them for longer.
         time.sleep(0.001)
+        while any(process.has_runnable_thread() for process in self.server.processes):
+            time.sleep(0.001)
         return float(self.server.cpu_seconds())
 
     def measure(self, load: Load, size: Size, requests: list[bytes]) -> dict[str, float]:
