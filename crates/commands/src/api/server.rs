@@ -54,8 +54,8 @@ pub trait Server {
     /// Has a pause begun, or with `None` ended, before the command's reply is sent, which an error may replace.
     fn pause_clients(&self, _pause: Option<ClientPause>) {}
 
-    /// Returns names and values for `CONFIG GET`, in any order.
-    fn config(&self) -> Vec<(&'static str, String)>;
+    /// Returns the selected names with their values for `CONFIG GET`, in any order.
+    fn config(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<(&'static str, String)>;
 
     /// Changes settings at run time: all of them, or none. Each is named once and is one that [`config`](Self::config) returns;
     /// its new value differs from the old one unless it [is mutable](Self::is_config_mutable). The error is
@@ -120,8 +120,8 @@ pub trait Server {
     /// Removes the latency events for whose names `is_selected` returns true; returns their number.
     fn reset_latency_events(&self, is_selected: &dyn Fn(&str) -> bool) -> usize;
 
-    /// Returns the latency histogram of each command that was called.
-    fn latency_histograms(&self) -> Vec<LatencyHistogram>;
+    /// Returns the latency histogram of each selected command that was called.
+    fn latency_histograms(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<LatencyHistogram>;
 
     /// Returns how many keys of a database this node has in a slot that it serves.
     fn slot_len(&self, db: Db, slot: Slot) -> usize;

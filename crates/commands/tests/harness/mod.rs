@@ -274,8 +274,9 @@ impl Server for Node {
         7
     }
 
-    fn config(&self) -> Vec<(&'static str, String)> {
-        vec![("maxmemory", "1048576".into()), ("port", "7001".into())]
+    fn config(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<(&'static str, String)> {
+        let all = [("maxmemory", "1048576".into()), ("port", "7001".into())];
+        all.into_iter().filter(|(name, _)| is_selected(name)).collect()
     }
 
     fn kill(&self, ids: &[u64]) {
@@ -330,9 +331,9 @@ impl Server for Node {
         self.latency_events().iter().filter(|event| is_meant(event.name)).count()
     }
 
-    fn latency_histograms(&self) -> Vec<LatencyHistogram> {
+    fn latency_histograms(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<LatencyHistogram> {
         let histogram = |command| LatencyHistogram { command, calls: 4, counts: vec![(1, 4)] };
-        ["config|get", "get"].map(histogram).into()
+        ["config|get", "get"].into_iter().filter(|it| is_selected(it)).map(histogram).collect()
     }
 
     fn slot_len(&self, db: Db, slot: Slot) -> usize {

@@ -111,7 +111,7 @@ impl Server for ServerView<'_> {
         random::u128()
     }
 
-    fn config(&self) -> Vec<(&'static str, String)> {
+    fn config(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<(&'static str, String)> {
         let text = |value: &str| value.to_owned();
         let port = port(self.local).to_string();
         let cluster = if self.mode == Mode::Cluster { "yes" } else { "no" };
@@ -143,7 +143,8 @@ impl Server for ServerView<'_> {
             ("tcp-keepalive", text("300")),
             ("tls-port", if self.node.network.tls.is_enabled() { port } else { text("0") }),
         ];
-        settings.extend(settings::current_values(self.node, self.db.kind()));
+        settings.retain(|(name, _)| is_selected(name));
+        settings.extend(settings::current_values(self.node, self.db.kind(), is_selected));
         settings
     }
 
@@ -214,8 +215,8 @@ impl Server for ServerView<'_> {
         self.node.stats.spikes.forget(is_meant)
     }
 
-    fn latency_histograms(&self) -> Vec<LatencyHistogram> {
-        metrics::latency_histograms(self.node)
+    fn latency_histograms(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<LatencyHistogram> {
+        metrics::latency_histograms(self.node, is_selected)
     }
 
     fn slot_len(&self, db: Db, slot: Slot) -> usize {

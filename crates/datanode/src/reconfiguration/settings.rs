@@ -187,8 +187,12 @@ pub(crate) fn apply_initial(node: &Node) {
     settings.filter_map(apply_hook).for_each(|apply| apply(node, &config));
 }
 
-/// Returns every name and alias with the value in effect, as CONFIG GET shows it in a database of this kind.
-pub(crate) fn current_values(node: &Node, kind: DbKind) -> Vec<(&'static str, String)> {
+/// Returns each selected name and alias with the value in effect, as CONFIG GET shows it in a database of this kind.
+pub(crate) fn current_values(
+    node: &Node,
+    kind: DbKind,
+    is_selected: &dyn Fn(&str) -> bool,
+) -> Vec<(&'static str, String)> {
     let user = node.acl.users().default_user().clone();
     let configured =
         node.settings.initial.requirepass.clone().filter(|it| user.accepts(it.reveal().as_bytes()));
@@ -209,9 +213,11 @@ pub(crate) fn current_values(node: &Node, kind: DbKind) -> Vec<(&'static str, St
         ..node.settings.current.lock().clone()
     };
     let rows = |setting: &'static Setting<Config>| {
-        setting.names.iter().map(|name| (name.as_str(), (setting.get)(&effective)))
+        let names = setting.names.iter().filter(|name| is_selected(name));
+        names.map(|name| (name.as_str(), (setting.get)(&effective)))
     };
-    Config::settings().iter().flat_map(rows).chain(node.topology.view().policy().values()).collect()
+    let policy = node.topology.view().policy().values();
+    Config::settings().iter().flat_map(rows).chain(policy.filter(|it| is_selected(it.0))).collect()
 }
 
 /// Returns the values in effect of those settings for which `annulet status` names the nodes that differ.

@@ -20,8 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let topology = cx.server.topology();
-    let has_tls =
-        cx.server.config().iter().any(|(name, value)| *name == "tls-port" && value != "0");
+    let has_tls = cx.server.config(&|name| name == "tls-port").iter().any(|(_, port)| port != "0");
     reply.array(topology.members.len());
     topology.members.iter().for_each(|member| write(member, has_tls, reply));
     Ok(())

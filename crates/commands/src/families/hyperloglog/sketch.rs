@@ -129,8 +129,12 @@ impl Registers {
 
     /// Raises the registers of a HyperLogLog to these values.
     pub(super) fn raise_in(&self, sketch: &mut Vec<u8>) -> Result<(), Error> {
-        for (register, value) in self.0.iter().enumerate().filter(|(_, value)| **value > 0) {
-            raise(sketch, register, *value)?;
+        // Most registers of a small sketch are zero, and are skipped in blocks.
+        let blocks = (0..).step_by(16).zip(self.0.as_chunks::<16>().0);
+        for (first, block) in blocks.filter(|(_, block)| **block != [0; 16]) {
+            for (register, value) in (first..).zip(block).filter(|(_, value)| **value > 0) {
+                raise(sketch, register, *value)?;
+            }
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ pub(super) fn write_stalls(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
 /// Appends the lines of Latencystats: the percentiles of each command, and the slow requests of each cause.
 pub(super) fn write_latencies(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let stats = &snapshot.node.stats;
-    for (command, latencies) in stats.calls.latencies() {
+    for (command, latencies) in stats.calls.latencies(&|_| true) {
         let percentiles = PERCENTILES.map(|(name, percent)| {
             format!("{name}={:.3}", latencies.percentile(percent) as f64 / NANOS_PER_MICRO)
         });
@@ -72,10 +72,13 @@ pub(super) fn write_latencies(snapshot: &MetricsSnapshot, lines: &mut InfoWriter
     }
 }
 
-/// Returns the latency histogram of each command, for LATENCY HISTOGRAM.
-pub(crate) fn latency_histograms(node: &Node) -> Vec<LatencyHistogram> {
+/// Returns the latency histogram of each selected command, for LATENCY HISTOGRAM.
+pub(crate) fn latency_histograms(
+    node: &Node,
+    is_selected: &dyn Fn(&str) -> bool,
+) -> Vec<LatencyHistogram> {
     let mut histograms = Vec::new();
-    for (command, latencies) in node.stats.calls.latencies() {
+    for (command, latencies) in node.stats.calls.latencies(is_selected) {
         let mut counts: Vec<(u64, u64)> = Vec::new();
         for (nanos, count) in latencies.below_powers(FIRST_POWER) {
             if count > counts.last().map_or(0, |(_, count)| *count) {
@@ -96,7 +99,7 @@ fn write_latency_samples(stats: &Stats, exposition: &mut Exposition) {
         Kind::Summary,
         "Time that clients waited for a command, in microseconds",
     );
-    for (command, latencies) in stats.calls.latencies() {
+    for (command, latencies) in stats.calls.latencies(&|_| true) {
         for (_, percent) in PERCENTILES {
             // In per cent, as redis_exporter has it.
             let quantile = percent.to_string();

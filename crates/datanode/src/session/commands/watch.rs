@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulet_commands::{Spec, UNWATCH_KEYS, WATCH_KEYS};
-use annulet_net::{clock, random};
+use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, WatchToken};
 
@@ -39,7 +39,10 @@ pub(crate) struct WatchRegistration {
 
 /// Returns a new token that identifies one WATCH in the whole cluster.
 pub(crate) fn new_watcher(node: &Node) -> WatchToken {
-    WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64() }
+    WatchToken {
+        node: node.topology.me().inc.0 as u64,
+        number: node.slots.transactions.next_number(),
+    }
 }
 
 /// Runs WATCH as a barrier, so the connection's later requests wait until it ends. The keys may be on any node, except that a

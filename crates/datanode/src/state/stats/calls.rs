@@ -207,11 +207,15 @@ impl CommandCounters {
         figures.filter(|it| it.calls + it.rejected + it.failed > 0).collect()
     }
 
-    /// Returns the name of each command that clients have sent since the last reset, with its latencies in nanoseconds. Takes no lock.
-    pub(crate) fn latencies(&self) -> impl Iterator<Item = (&'static str, Histogram)> {
+    /// Returns the name of each selected command that clients have sent since the last reset, with its latencies in nanoseconds. Takes no lock.
+    pub(crate) fn latencies(
+        &self,
+        is_selected: &dyn Fn(&str) -> bool,
+    ) -> impl Iterator<Item = (&'static str, Histogram)> {
         self.commands.iter().zip(TABLE).filter_map(|(command, spec)| {
             let mut merged: Option<Histogram> = None;
-            for part in command.latencies.iter().filter_map(OnceLock::get) {
+            let parts = command.latencies.iter().filter_map(OnceLock::get);
+            for part in parts.filter(|_| is_selected(spec.name)) {
                 merged.get_or_insert_default().merge(part);
             }
             Some((spec.name, merged.filter(|it| it.count() > 0)?))

@@ -28,7 +28,6 @@ pub(crate) const SPEC: Spec = Spec {
 const PATTERNS_MAX: usize = 1024;
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let own = cx.server.config();
     if args.len() - 2 > PATTERNS_MAX {
         return Err(Error::Other(format!("ERR more than {PATTERNS_MAX} patterns at once")));
     }
@@ -41,14 +40,10 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         true => Some(name.to_owned()),
         false => has_underscores.then(|| name.replace('-', "_")).filter(|it| wanted(it)),
     };
-    let mut found: Vec<(String, &str)> =
-        own.iter().filter_map(|(name, value)| Some((spelling(name)?, &**value))).collect();
+    let own = cx.server.config(&|name| spelling(name).is_some());
+    let mut found: Vec<_> =
+        settings(&own).filter_map(|(name, value)| Some((spelling(name)?, value))).collect();
     found.sort_unstable();
-    for (name, value) in FIXED {
-        // A setting of annulet hides the fixed value of the same name.
-        let name = spelling(name).filter(|name| found.iter().all(|(known, _)| known != name));
-        found.extend(name.map(|name| (name, *value)));
-    }
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk_field(&name, value);

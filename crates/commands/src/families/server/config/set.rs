@@ -35,7 +35,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     if args.len() % 2 == 1 {
         return Err(Error::Syntax);
     }
-    let own = cx.server.config();
+    let own = cx.server.config(&|_| true);
     let settings: Vec<_> = get::settings(&own).collect();
     let mut named: Vec<&str> = Vec::new();
     let mut changes: Vec<(&str, &[u8])> = Vec::new();

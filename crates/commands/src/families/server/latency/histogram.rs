@@ -30,8 +30,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
                 .iter()
                 .any(|name| [command.as_bytes(), container.as_bytes()].contains(&&**name))
     };
-    let mut histograms = cx.server.latency_histograms();
-    histograms.retain(|histogram| is_meant(histogram.command));
+    let histograms = cx.server.latency_histograms(&is_meant);
     reply.map(histograms.len());
     for histogram in histograms {
         reply.bulk(histogram.command.as_bytes());
