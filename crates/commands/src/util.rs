@@ -10,3 +10,4 @@ pub(crate) mod listpack_scores;
 pub(crate) mod long_double;
 pub(crate) mod random;
 pub(crate) mod rdb;
+pub(crate) mod sorted_set_builder;

@@ -44,7 +44,7 @@ pub(crate) struct RdbFile {
 pub(crate) struct CheckReport {
     /// The number of records that annulet cannot hold.
     pub(crate) unsupported: u64,
-    /// Whether keys of the loaded databases may be among them.
+    /// Whether keys of the loaded databases may be among them, or have no elements. The second pass then decodes each value to find those keys.
     pub(crate) has_skipped_keys: bool,
     /// The skipped keys that do not belong to modules.
     pub(crate) skipped_keys: SkippedKeys,
@@ -293,10 +293,11 @@ impl RdbFile {
             let mut batch = Vec::new();
             let mut batch_bytes = 0;
             while let Some(record) = pass.next(stop)? {
+                // `write` must also get its turn while many keys are left out, or its pipeline could time out.
+                tokio::task::coop::consume_budget().await;
                 let RdbRecord::Key(mut key) = record else { continue };
                 // A string that the file has compressed takes more memory than its command.
                 let mut plain_bytes = key.string_length();
-                // If the first pass has found every value valid and not empty, the node is the next to decode them.
                 let Ok(Some((db, plan))) = self.plan(&mut key, databases, report.has_skipped_keys)
                 else {
                     continue;

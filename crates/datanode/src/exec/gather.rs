@@ -45,13 +45,20 @@ pub(crate) struct PartialGather {
 
 impl PartialGather {
     /// Notes that the command has to wait for a slot, unless another node owns that slot.
-    fn note_refusal(&mut self, slot: Slot, refusal: Refusal) {
-        if refusal != Refusal::NotRun(NotRun::NotOwner) {
-            self.closed.insert(slot);
+    ///
+    /// # Errors
+    /// If the refusal ends the command.
+    fn note_refusal(&mut self, call: &Call<'_>, slot: Slot, refusal: Refusal) -> Result<(), Error> {
+        match refusal {
+            Refusal::NoReplicas => return Err(no_replicas()),
+            Refusal::ModeSwitched => return Err(switched_error(call)),
+            Refusal::Disk(fault) => return Err(fault.error()),
+            Refusal::NotRun(NotRun::NotOwner) => return Ok(()),
+            Refusal::NotRun(NotRun::Stalled(stall)) => self.stall = Some(stall),
+            _ => {}
         }
-        if let Refusal::NotRun(NotRun::Stalled(stall)) = refusal {
-            self.stall = Some(stall);
-        }
+        self.closed.insert(slot);
+        Ok(())
     }
 
     /// Marks the slots for which a sampled slot stands as done, or adds them to `to_visit` if the sample has yielded no item.
@@ -130,6 +137,15 @@ struct FlushGuard<'n> {
     node: &'n Node,
 }
 
+impl FlushGuard<'_> {
+    /// Invalidates the caches now, and waits until that has reached the other nodes.
+    async fn finish(self) {
+        let broker = &self.node.pubsub.broker;
+        drop(self);
+        broker.arrived(broker.last_invalidation()).await;
+    }
+}
+
 impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
         self.node.pubsub.broker.publish_flush();
@@ -182,11 +198,12 @@ pub(crate) async fn gather_local(
     mut progress: impl FnMut(PartialGather),
 ) -> Result<PartialGather, Error> {
     let mut part = PartialGather::default();
-    let (mut reported_at, mut reported_bytes) = (clock::boot_millis(), 0);
+    let mut reported_at = clock::boot_millis();
+    let mut reported_bytes = 0;
     let Run::Slots { check, selection, slot: run, .. } = call.spec.run else { return Ok(part) };
     let random = if selection == SlotSelection::Random { random::u64() } else { 0 };
-    let pattern = check(call.args)?;
     // Only KEYS has a pattern.
+    let pattern = check(call.args)?;
     let lists_keys = pattern.is_some() && !slots.is_empty();
     let _turn = if lists_keys { Some(wait_for_turn(node, &mut progress).await) } else { None };
     let mut time_slice = TimeSlice::new();
@@ -198,10 +215,12 @@ pub(crate) async fn gather_local(
     part.gather.count = count.cast_signed();
     part.done = if sample.is_none() { counted.clone() } else { SlotSet::new() };
     let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| to_visit.iter().next());
-    let mut slot_keys = usize::MAX;
+    let mut was_nearly_empty = false;
     while let Some(slot) = next_slot {
         let represented_keys = sample.filter(|(it, _)| *it == slot).map_or(0, |(_, keys)| keys);
-        node.slots.keyspace().prefetch_following_slots(slot, slot_keys);
+        if !was_nearly_empty {
+            node.slots.keyspace().prefetch_following_slots(slot);
+        }
         let mark = part.gather.mark();
         let mut next = Some(0);
         while let Some(position) = next {
@@ -209,7 +228,8 @@ pub(crate) async fn gather_local(
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
                 check_flush(node, call)?;
                 Ok(locked.step(call, position, random, hash_slots, |it| {
-                    (it.represented_keys, slot_keys) = (represented_keys, it.entries.total_len());
+                    it.represented_keys = represented_keys;
+                    was_nearly_empty = it.entries.is_nearly_empty();
                     run(it, call.args, &mut part.gather)
                 }))
             })
@@ -231,11 +251,8 @@ pub(crate) async fn gather_local(
                         Err(_) => progress(PartialGather::default()),
                     }
                 }
-                Err(Refusal::NoReplicas) => return Err(no_replicas()),
-                Err(Refusal::ModeSwitched) => return Err(switched_error(call)),
-                Err(Refusal::Disk(fault)) => return Err(fault.error()),
                 Err(refusal) => {
-                    part.note_refusal(slot, refusal);
+                    part.note_refusal(call, slot, refusal)?;
                     // The slot is repeated from its beginning, here or at another owner.
                     part.gather.truncate(mark);
                     next = None;
@@ -247,7 +264,7 @@ pub(crate) async fn gather_local(
                 }
                 part.gather.check_key_list(key_list_bytes_max.saturating_sub(reported_bytes))?;
             }
-            if time_slice.step_over_slot(slot_keys).await {
+            if time_slice.step_with(was_nearly_empty).await {
                 node.memory.lazy_free.free(take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {
@@ -268,8 +285,7 @@ pub(crate) async fn gather_local(
     }
     node.memory.lazy_free.free(take(&mut part.gather.garbage));
     if let Some(flush) = flush {
-        drop(flush);
-        node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;
+        flush.finish().await;
     }
     Gated::new(part, hold).open(&node.pubsub, &node.network, is_write).await
 }

@@ -74,18 +74,21 @@ pub(crate) async fn scan_local(
     let mut obstacle = None;
     let mut stops: Option<ScanStops> = None;
     let mut may_skip = true;
-    let mut slot_keys = usize::MAX;
+    let mut was_nearly_empty = false;
     while let Some(cursor) = page.next
         && cursor.slot() <= last
         && !scan.is_done(page)
     {
         // A scan of a sharded database makes no slot hot, and has too many short steps to time them.
         let began_nanos = call.db.is_unsharded().then(clock::monotonic_nanos);
-        node.slots.keyspace().prefetch_following_slots(cursor.slot(), slot_keys);
+        // Among nearly empty slots, prefetching costs more than it saves.
+        if !was_nearly_empty {
+            node.slots.keyspace().prefetch_following_slots(cursor.slot());
+        }
         let mut invocation = Invocation::new(node);
         let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {
             locked.step(call, 0, 0, None, |slot| {
-                slot_keys = slot.entries.total_len();
+                was_nearly_empty = slot.entries.is_nearly_empty();
                 scan.step(slot, page);
                 slot.entries.len(call.db) == 0
             })
@@ -119,7 +122,7 @@ pub(crate) async fn scan_local(
         while !scan.compare(page, COMPARED_BYTES_MAX) {
             slice.step().await;
         }
-        slice.step_over_slot(slot_keys).await;
+        slice.step_with(was_nearly_empty).await;
     }
     Gated::new(obstacle, hold).open(&node.pubsub, &node.network, false).await
 }

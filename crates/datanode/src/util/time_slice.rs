@@ -7,10 +7,8 @@ const SLICE_MICROS: u64 = 250;
 /// Steps after which other tasks run in any case: in the simulator work takes no time.
 const STEPS_MAX: u32 = 128;
 
-/// A visit of a slot with at most this many keys takes about as long as reading the clock. So the clock is read only after every
-/// [`UNTIMED_STEPS`]th such visit.
-const FEW_KEYS: usize = 4;
-const UNTIMED_STEPS: u32 = 16;
+/// A brief step takes about as long as reading the clock. So the clock is read only after one in this many.
+const BRIEF_STEPS: u32 = 16;
 
 /// Long work that is done in steps, with pauses for other tasks of its thread.
 pub(crate) struct TimeSlice {
@@ -36,9 +34,9 @@ impl TimeSlice {
         is_over
     }
 
-    /// Works like [`step`](Self::step), after the visit of a slot that had this many keys.
-    pub(crate) async fn step_over_slot(&mut self, keys: usize) -> bool {
-        if keys <= FEW_KEYS && !(self.steps + 1).is_multiple_of(UNTIMED_STEPS) {
+    /// Works like [`step`](Self::step), but is cheaper if the step `was_brief`.
+    pub(crate) async fn step_with(&mut self, was_brief: bool) -> bool {
+        if was_brief && !(self.steps + 1).is_multiple_of(BRIEF_STEPS) {
             self.steps += 1;
             return false;
         }

@@ -66,12 +66,7 @@ impl<S> Keyspace<S> {
 
     /// Prefetches the slots that follow `slot`, for a caller that visits the entries of one slot after the other. Each call runs
     /// one stage for each of the next three slots. Waits for no lock.
-    ///
-    /// `previous_keys` is the number of keys in the slot that was visited last. After a nearly empty slot, prefetching costs more than it saves.
-    pub fn prefetch_following_slots(&self, slot: Slot, previous_keys: usize) {
-        if previous_keys < 2 {
-            return;
-        }
+    pub fn prefetch_following_slots(&self, slot: Slot) {
         Slot::new(slot.get() + 3).inspect(|third| self.prefetch_slot(*third));
         if let Some(second) = self.slot_data.get(slot.index() + 2) {
             let control = second.table_address.control.load(Ordering::Relaxed);

@@ -233,6 +233,12 @@ impl Entries<'_> {
         self.metadata.entry_bytes + self.tables.allocated_bytes()
     }
 
+    /// Returns whether the slot has at most a few small entries, so that any work on all of them is brief.
+    pub fn is_nearly_empty(&self) -> bool {
+        const BYTES_MAX: u64 = 192;
+        self.entry_bytes() <= BYTES_MAX
+    }
+
     /// Returns the memory of the entries without their tables, in bytes.
     pub fn entry_bytes(&self) -> u64 {
         self.metadata.entry_bytes

@@ -25,9 +25,10 @@ use score::{from_ordered, sort_key, to_ordered};
 use view::Pages;
 pub use view::{SortedSetRange, SortedSetView};
 
-/// An edit that adds this many members to an empty set builds whole pages of them. Further members are inserted one by one, which needs no
-/// temporary memory.
-const BULK_LOAD_ROWS: Range<usize> = 4..16 * 1024;
+/// An edit that adds at least this many members to an empty set builds whole pages of them.
+const BULK_ROWS_MIN: usize = 4;
+/// Members beyond this many are inserted one by one, which needs no temporary memory.
+const BULK_ROWS_MAX: usize = 16 * 1024;
 
 /// A sorted set. Members with equal scores are ordered by their bytes.
 #[derive(Clone, Default)]
@@ -72,8 +73,8 @@ impl Collection for SortedSet {
                 let rows = members
                     .filter(|(score, _)| !score.is_nan())
                     .map(|(score, member)| Row { score: to_ordered(score), member });
-                if self.is_gone() && rows.clone().nth(BULK_LOAD_ROWS.start - 1).is_some() {
-                    change.added = self.bulk_load(rows.clone().take(BULK_LOAD_ROWS.end).collect());
+                if self.is_gone() && rows.clone().nth(BULK_ROWS_MIN - 1).is_some() {
+                    change.added = self.bulk_load(rows.clone().take(BULK_ROWS_MAX).collect());
                 }
                 rows.skip(change.added).for_each(|row| self.add(row, &mut change));
             }

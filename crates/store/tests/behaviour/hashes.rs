@@ -6,7 +6,7 @@ use annulet_store::UnixMillis;
 use annulet_store::value::{Collection, Field, Hash, HashEdit, HashRows};
 use proptest::prelude::*;
 
-use super::DAWN;
+use super::{DAWN, db, key, keyspace, slot};
 
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<UnixMillis>)>;
 
@@ -197,4 +197,18 @@ fn a_small_hash_keeps_the_order_in_which_fields_came() {
     hash.apply(HashEdit::Set { field: b"a", value: b"longer", keeps_deadline: false });
     let shown: Vec<_> = hash.view().iter(DAWN).map(|field| field.name).collect();
     assert_eq!(shown, names);
+}
+
+#[test]
+fn a_slot_with_one_large_hash_is_not_nearly_empty() {
+    let keyspace = keyspace();
+    let mut guard = keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    entries.put(DAWN, db(0), &key(0), b"small", None);
+    assert!(entries.is_nearly_empty());
+    for number in 0..1000 {
+        let edit = HashEdit::Set { field: &key(number), value: b"", keeps_deadline: false };
+        entries.edit::<Hash>(DAWN, db(0), &key(1)).unwrap().apply(edit);
+    }
+    assert!(!entries.is_nearly_empty());
 }

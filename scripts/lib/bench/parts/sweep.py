@@ -4,7 +4,7 @@ import statistics
 import time
 from typing import Any
 
-from ... import require
+from ... import require, wait_until
 from ...resp import Connection, encode
 from .. import sweep_data
 from ..bench import Bench
@@ -65,8 +65,8 @@ class Target:
         # The kernel adds the time of a thread when that goes to sleep, which is a moment after its last reply.
         # Valkey's thread for large values may go on freeing them for longer.
         time.sleep(0.001)
-        while any(process.has_runnable_thread() for process in self.server.processes):
-            time.sleep(0.001)
+        [process] = self.server.processes
+        require(wait_until(lambda: not process.has_runnable_thread(), 10, 0.001), f"{self.server.series} does not become idle")
         return float(self.server.cpu_seconds())
 
     def measure(self, load: Load, size: Size, requests: list[bytes]) -> dict[str, float]:

@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
-use annulet_store::value::{Collection, ScoredMembers, SortedSet, SortedSetEdit, SortedSetView};
+use annulet_store::value::SortedSetView;
 
 use super::area::SearchShape;
 use super::point::GeoPoint;
 use super::{parse_unit, write_distance, write_point};
 use crate::api::prelude::*;
 use crate::util::double;
+use crate::util::sorted_set_builder::build_sorted_set;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SortOrder {
@@ -93,12 +94,10 @@ impl<'a> GeoQuery<'a> {
             self.write(&found, reply);
             return Ok(());
         };
-        let mut stored = SortedSet::default();
-        for GeoMatch { member, score, distance } in &found {
-            let score = if self.stores_distances { distance / self.unit } else { *score };
-            stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
-            cx.check_foreign_result(stored.heap_bytes())?;
-        }
+        let members = found.iter().map(|GeoMatch { member, score, distance }| {
+            (member, if self.stores_distances { distance / self.unit } else { *score })
+        });
+        let stored = build_sorted_set(members, |bytes| cx.check_foreign_result(bytes))?;
         reply.integer(found.len() as i64);
         cx.put_collection(destination, stored, Expiry::Never);
         Ok(())

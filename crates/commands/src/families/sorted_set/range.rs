@@ -19,15 +19,13 @@
 
 use std::ops::Range;
 
-use annulet_store::value::{Collection, ScoredMembers, SortedSet, SortedSetEdit, SortedSetView};
+use annulet_store::value::{Collection, SortedSet, SortedSetView};
 
 use super::bounds::{RangeKind, RangeLimits};
 use super::write_members;
 use crate::api::prelude::*;
 use crate::util::listpack_scores::with_stored_scores;
-
-/// ZRANGESTORE copies this many members between two checks of the result's size.
-const STORED_CHUNK_MEMBERS: usize = 8192;
+use crate::util::sorted_set_builder::build_sorted_set;
 
 pub(crate) const ZRANGE: Spec = Spec {
     name: "zrange",
@@ -216,15 +214,7 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let source: SortedSet = cx.owned(args.at(2))?;
     let set = source.view();
     let positions = if set.is_empty() { 0..0 } else { query.positions(set) };
-    let mut stored = SortedSet::default();
-    for first in positions.clone().step_by(STORED_CHUNK_MEMBERS) {
-        let chunk = set.range(first..positions.end).take(STORED_CHUNK_MEMBERS);
-        let pairs = Vec::from_iter(chunk.map(|(member, score)| (score, member)));
-        let member_bytes: u64 = pairs.iter().map(|(_, member)| member.len() as u64).sum();
-        cx.check_foreign_result(stored.heap_bytes() + member_bytes)?;
-        stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&pairs)));
-        cx.check_foreign_result(stored.heap_bytes())?;
-    }
+    let stored = build_sorted_set(set.range(positions), |bytes| cx.check_foreign_result(bytes))?;
     reply.integer(stored.view().len() as i64);
     cx.put_collection(args.at(1), with_stored_scores(stored), Expiry::Never);
     Ok(())

@@ -254,9 +254,8 @@ impl<R: BufRead> RdbReader<R> {
                 format!("{}: its slot was still being migrated from another server", name());
             return Ok(RdbRecord::Unsupported { description, is_key: true });
         }
-        self.checksum.update(&self.bytes);
-        self.summed += self.bytes.len() as u64;
         let mut payload = std::mem::replace(&mut self.bytes, Vec::with_capacity(RECORD_BYTES));
+        self.sum(&payload);
         payload.reserve_exact(1 + super::FOOTER_BYTES);
         payload.insert(0, kind);
         payload.extend(self.version.to_le_bytes());
@@ -458,9 +457,15 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Adds the bytes read since the last call to the checksum, and forgets them.
     fn sum_bytes(&mut self) {
-        self.checksum.update(&self.bytes);
-        self.summed += self.bytes.len() as u64;
-        self.bytes.clear();
+        let mut bytes = std::mem::take(&mut self.bytes);
+        self.sum(&bytes);
+        bytes.clear();
+        self.bytes = bytes;
+    }
+
+    fn sum(&mut self, bytes: &[u8]) {
+        self.checksum.update(bytes);
+        self.summed += bytes.len() as u64;
     }
 
     fn damaged(&self) -> RdbError {

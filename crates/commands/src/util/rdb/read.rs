@@ -5,8 +5,7 @@ use std::sync::Arc;
 use annulet_resp::{Error, parse_integer};
 use annulet_store::UnixMillis;
 use annulet_store::value::{
-    AnyCollection, ByteStrings, Collection, Hash, HashEdit, List, ListEdit, ScoredMembers, Set,
-    SetEdit, SortedSet, SortedSetEdit,
+    AnyCollection, ByteStrings, Collection, Hash, HashEdit, List, ListEdit, Set, SetEdit, SortedSet,
 };
 
 use super::compact_encodings::{Element, integers, listpack, ziplist, zipmap};
@@ -15,12 +14,10 @@ use super::size_limit::SizeLimit;
 use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
 use crate::util::double;
 use crate::util::listpack_scores::with_stored_scores;
+use crate::util::sorted_set_builder::build_sorted_set;
 
 /// From this version on, the payload is one of Valkey, which has types of its own.
 pub(super) const VALKEY_VERSION_MIN: u16 = 80;
-
-/// The members of a sorted set are decoded and added in chunks of this many.
-const CHUNK_MEMBERS: usize = 8192;
 
 /// The value of a payload.
 pub(crate) enum DecodedValue {
@@ -251,21 +248,15 @@ fn packed_hash_with_deadlines<'a>(
     Some(hash.into())
 }
 
-/// Makes a sorted set; `None` if a member comes twice, or a score is no number.
+/// Makes a sorted set; `None` if a member is damaged or comes twice, or a score is no number.
 fn scored_members<'a>(
     limit: &SizeLimit,
-    mut members: impl Iterator<Item = Option<(Element<'a>, f64)>>,
+    members: impl Iterator<Item = Option<(Element<'a>, f64)>>,
 ) -> Option<SortedSet> {
-    let mut set = SortedSet::default();
-    loop {
-        let chunk: Vec<_> = members.by_ref().take(CHUNK_MEMBERS).collect::<Option<_>>()?;
-        let pairs = Vec::from_iter(chunk.iter().map(|(member, score)| (*score, &**member)));
-        let change = limit.apply(&mut set, SortedSetEdit::Add(ScoredMembers::Given(&pairs)))?;
-        (change.added == chunk.len()).then_some(())?;
-        if chunk.len() < CHUNK_MEMBERS {
-            return Some(set);
-        }
-    }
+    let mut count = 0;
+    let intact = members.inspect(|_| count += 1).map_while(|member| member);
+    let set = build_sorted_set(intact, |bytes| limit.check(bytes).ok_or(())).ok()?;
+    (set.view().len() == count).then_some(set)
 }
 
 fn sorted_set(

@@ -59,7 +59,8 @@ impl SizeLimit {
         })
     }
 
-    fn check(&self, bytes: u64) -> Option<()> {
+    /// Checks the size of the value that is being decoded.
+    pub(super) fn check(&self, bytes: u64) -> Option<()> {
         if bytes > self.bytes_max {
             self.is_exceeded.set(true);
             return None;

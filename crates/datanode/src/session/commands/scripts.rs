@@ -17,6 +17,7 @@ use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
 use crate::util::encode;
 use crate::util::notify::Cancellation;
+use crate::util::time_slice::TimeSlice;
 
 /// As in Redis, SCRIPT KILL waits until a running script has ended or has exceeded `busy-reply-threshold`. Meanwhile it polls the
 /// nodes at this interval, in milliseconds.
@@ -64,9 +65,11 @@ pub(super) async fn exists(
     let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
     let node = &shared.node;
     let scripts = scripts::fetch(node, sha1s).await;
+    let mut time_slice = TimeSlice::new();
     // The text of an EVAL is cached before it is compiled.
     for script in scripts.iter().filter(|it| !it.is_checked).map(|it| &it.script) {
         node.scripts.cache.note_check(script.sha1(), compile(node, script.text()).await.is_ok());
+        time_slice.step().await;
     }
     local::run_on_connection(shared, spec, args).await
 }

@@ -75,7 +75,7 @@ impl Default for Transactions {
 }
 
 impl Transactions {
-    /// Returns a number that is higher than that of every earlier attempt of this process.
+    /// Returns a number that is higher than all that this process has returned before. It identifies an attempt or a WATCH.
     pub(crate) fn next_number(&self) -> u64 {
         self.last_number.fetch_add(1, Relaxed) + 1
     }

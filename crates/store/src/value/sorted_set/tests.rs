@@ -261,7 +261,7 @@ fn zeros_of_both_signs_are_equal_scores_across_pages() {
 
 #[test]
 fn a_bulk_load_takes_no_more_memory_than_single_members() {
-    for len in [4, 100, 128, 129, 1000, BULK_LOAD_ROWS.end + 10] {
+    for len in [4, 100, 128, 129, 1000, BULK_ROWS_MAX + 10] {
         let members = Vec::from_iter((0..len).map(|number| format!("member:{number}")));
         let pairs = Vec::from_iter((1..).map(f64::from).zip(members.iter().map(String::as_bytes)));
         let [mut at_once, mut one_by_one] = [(); 2].map(|()| SortedSet::default());
