@@ -83,9 +83,7 @@ impl<'a> Context<'a> {
     /// Creates the context of a command. `locked` are the slots of all its keys, in ascending order: `[guard.entries()]` for
     /// one.
     pub fn new(now: UnixMillis, db: Db, locked: impl IntoIterator<Item = Entries<'a>>) -> Self {
-        let entries = locked.into_iter();
-        let mut locked = SmallVec::with_capacity(entries.size_hint().0);
-        entries.for_each(|it| locked.push(it));
+        let locked: SmallVec<_, _> = locked.into_iter().collect();
         debug_assert!(locked.is_sorted_by_key(Entries::slot));
         Self::with_slots(now, db, locked)
     }
