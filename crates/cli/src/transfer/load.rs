@@ -6,7 +6,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufReader, Seek};
 use std::mem::take;
 
-use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable};
+use annulet_commands::{
+    CommandArgs, RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable,
+};
 use annulet_net::clock;
 use annulet_ring::Slot;
 use tokio::sync::mpsc;
@@ -132,6 +134,14 @@ pub(crate) struct LoadedKeys {
     pub(crate) has_values_in_parts: bool,
     /// Whether a node has evicted keys meanwhile, which `--allow-evictions` permits.
     pub(crate) may_be_evicted: bool,
+}
+
+/// A command that creates a key, or a part of its value.
+struct LoadCommand {
+    db: u8,
+    words: CommandArgs<'static>,
+    /// Its size in bytes, or that of its string after decompression if that is larger.
+    plain_bytes: u64,
 }
 
 /// One pass over a file, which shows its progress.
@@ -287,55 +297,66 @@ impl RdbFile {
     ) -> CliResult {
         let databases = &target.databases.clone();
         let (sender, mut receiver) = mpsc::channel(1);
-        // It runs while `write` waits for the node, and ends early only by its own error or that of `write`.
-        let read = async move {
-            let mut pass = self.pass("loading")?;
-            let mut batch = Vec::new();
-            let mut batch_bytes = 0;
-            while let Some(record) = pass.next(stop)? {
-                // `write` must also get its turn while many keys are left out, or its pipeline could time out.
-                tokio::task::coop::consume_budget().await;
-                let RdbRecord::Key(mut key) = record else { continue };
-                // A string that the file has compressed takes more memory than its command.
-                let mut plain_bytes = key.string_length();
-                let Ok(Some((db, plan))) = self.plan(&mut key, databases, report.has_skipped_keys)
-                else {
-                    continue;
-                };
-                if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
-                    loaded.expired += 1;
-                    continue;
-                }
-                loaded.counts[usize::from(db)] += 1;
-                for (index, mut words) in plan.commands(&key.key, key.expires_at).enumerate() {
-                    loaded.has_values_in_parts |= index > 0;
-                    deadlines::suspend(&mut words, self.has_later_writes)
-                        .map_err(|reason| self.failed(reason))?;
-                    let bytes: usize = words.iter().map(|word| word.len()).sum();
-                    let words = Vec::from_iter(words.into_iter().map(|it| it.into_owned().into()));
-                    batch.push((db, words, plain_bytes.take().unwrap_or(0).max(bytes as u64)));
-                    batch_bytes += bytes;
-                    if batch.len() >= QUEUE_COMMANDS_MAX || batch_bytes >= QUEUE_BYTES_MAX {
-                        let Ok(()) = sender.send(take(&mut batch)).await else { return Ok(()) };
-                        batch_bytes = 0;
-                    }
-                }
-            }
-            _ = sender.send(batch).await;
-            Ok(())
-        };
+        let read = self.read_commands(report, databases, expired_before, loaded, stop, sender);
         let write = async move {
             while let Some(batch) = receiver.recv().await {
-                for (db, words, bytes) in batch {
+                for LoadCommand { db, words, plain_bytes } in batch {
                     target.push(db, words).await?;
-                    pacer.pace(target, bytes, stop).await?;
+                    pacer.pace(target, plain_bytes, stop).await?;
                 }
             }
             target.send_queue().await.map(drop)
         };
-        // `write` is never cancelled, so no command is under way when the caller resumes expiry.
+        // The file is read while `write` waits for the node. `write` is never cancelled, so no command is under way when the caller resumes expiry.
         let (written, read) = tokio::join!(write, read);
         written.and(read)
+    }
+
+    /// Sends the commands that create the keys to a channel, in batches. Ends without an error if the receiver has gone.
+    async fn read_commands(
+        &self,
+        report: &CheckReport,
+        databases: &DatabaseMap,
+        expired_before: i64,
+        loaded: &mut LoadedKeys,
+        stop: &StopRequest,
+        sender: mpsc::Sender<Vec<LoadCommand>>,
+    ) -> CliResult {
+        let mut pass = self.pass("loading")?;
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        while let Some(record) = pass.next(stop)? {
+            // The receiver must also get its turn while many keys are left out, or its pipeline could time out.
+            tokio::task::coop::consume_budget().await;
+            let RdbRecord::Key(mut key) = record else { continue };
+            // A string that the file has compressed takes more memory than its command.
+            let mut string_bytes = key.string_length();
+            let Ok(Some((db, plan))) = self.plan(&mut key, databases, report.has_skipped_keys)
+            else {
+                continue;
+            };
+            if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
+                loaded.expired += 1;
+                continue;
+            }
+            loaded.counts[usize::from(db)] += 1;
+            for (index, mut words) in plan.commands(&key.key, key.expires_at).enumerate() {
+                loaded.has_values_in_parts |= index > 0;
+                deadlines::suspend(&mut words, self.has_later_writes)
+                    .map_err(|reason| self.failed(reason))?;
+                let bytes: usize = words.iter().map(|word| word.len()).sum();
+                let words = Vec::from_iter(words.into_iter().map(|it| it.into_owned().into()));
+                let plain_bytes = string_bytes.take().unwrap_or(0).max(bytes as u64);
+                batch.push(LoadCommand { db, words, plain_bytes });
+                batch_bytes += bytes;
+                if batch.len() >= QUEUE_COMMANDS_MAX || batch_bytes >= QUEUE_BYTES_MAX {
+                    let Ok(()) = sender.send(take(&mut batch)).await else { return Ok(()) };
+                    batch_bytes = 0;
+                }
+            }
+        }
+        _ = sender.send(batch).await;
+        Ok(())
     }
 
     /// Takes the payload of a key, and returns its database and how to restore it, or the reason why annulet cannot hold it.
