@@ -54,27 +54,31 @@ impl Page {
         page
     }
 
-    /// Makes a full page of the first of `rows`, which are in ascending order. Returns `None` if there are no rows.
+    /// Makes a page of as many leading `rows` as fit. They must be in ascending order. Returns `None` if there are no rows.
     pub(super) fn of_first_rows(rows: &[Row<'_>]) -> Option<Page> {
         let mut page = Page::of(*rows.first()?);
         let Page::Packed { bytes, len } = &mut page else { return Some(page) };
         // These rows have lengths of one byte, and fit even if their scores cannot be compressed. So they are appended in one step.
         let mut sizes = PackedSizes::default();
-        let certain = (1..MEMBERS_MAX).zip(&rows[1..]).take_while(|(index, row)| {
+        let fitting = (1..MEMBERS_MAX).zip(&rows[1..]).take_while(|(index, row)| {
             let more = sizes.with(row.member);
             let fits = more.lengths == *index
                 && bytes.len() + more.total() + (index + 1) * size_of::<u64>() <= PAGE_BYTES_MAX;
             sizes = if fits { more } else { sizes };
             fits
         });
-        let new = &rows[1..=certain.count()];
+        let new = &rows[1..=fitting.count()];
         change(bytes, |members, scores| {
             let names = new.iter().map(|row| row.member);
             packed_strings::insert(members, 1, names, sizes, InsertOrder::Given);
             scores.extend(new.iter().map(|row| row.score));
         });
         *len += new.len();
-        _ = (*len..rows.len()).find(|index| !page.insert_packed(*index, rows[*index]));
+        // Further rows fit only if the scores compress well.
+        let mut next = *len;
+        while rows.get(next).is_some_and(|row| page.insert_packed(next, *row)) {
+            next += 1;
+        }
         Some(page)
     }
 

@@ -155,7 +155,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_bulk_load_gives_the_same_set_as_single_members(
+    fn a_set_that_begins_with_a_bulk_load_equals_the_map(
         scores in prop::collection::btree_map(0..2000_u16, score(), 0..700),
         is_short in any::<bool>(),
         later in steps(),
@@ -260,7 +260,7 @@ fn zeros_of_both_signs_are_equal_scores_across_pages() {
 }
 
 #[test]
-fn a_bulk_load_takes_no_more_memory_than_single_members() {
+fn a_bulk_load_takes_about_as_much_memory_as_single_inserts() {
     for len in [4, 100, 128, 129, 1000, BULK_ROWS_MAX + 10] {
         let members = Vec::from_iter((0..len).map(|number| format!("member:{number}")));
         let pairs = Vec::from_iter((1..).map(f64::from).zip(members.iter().map(String::as_bytes)));
