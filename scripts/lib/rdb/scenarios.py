@@ -189,6 +189,10 @@ def failed_imports(setup):
     """An import that cannot go on says why, and lets keys expire again."""
     source, target = setup.redis("--repl-backlog-size", "16kb"), setup.connect()
     source.pipeline([["SET", "a", 1, "PXAT", data.FAR_MS], ["MSET", "b", 1, "x", 1]])
+    process = setup.follow(source.url)
+    source.query("RENAME", "x", "c")
+    finish(process)
+    expect(target.query("MGET", "x", "c"), [None, b"1"])
     for command, errors in [(["SWAPDB", 1, 2], ["`SWAPDB 1 ...`"]),
                             (["FUNCTION", "LOAD", library("long", " " * MIB)], ["768 KiB"])]:
         process = setup.follow(source.url, "--flush")
