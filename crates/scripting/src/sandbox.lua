@@ -3,7 +3,7 @@ local native = ...
 
 local type, error, select, tostring, concat = type, error, select, tostring, table.concat
 local getmetatable, setmetatable, tonumber, gsub = getmetatable, setmetatable, tonumber, string.gsub
-local raw_pcall, raw_xpcall = pcall, xpcall
+local raw_pcall, raw_xpcall, raw_next = pcall, xpcall, next
 local resume, raw_collectgarbage, unpack_all = coroutine.resume, collectgarbage, unpack
 local caught, compile, record_error, is_stopped = native.caught, native.compile, native.record_error, native.is_stopped
 local views, wrap_to_int = native.views, native.to_int
@@ -74,10 +74,19 @@ end
 
 local globals = native.raw_access
 for _, name in ipairs({
-    "assert", "error", "gcinfo", "getmetatable", "ipairs", "next", "rawequal", "select",
+    "assert", "error", "gcinfo", "getmetatable", "ipairs", "rawequal", "select",
     "setmetatable", "tonumber", "tostring", "type", "_VERSION",
 }) do
     globals[name] = _G[name]
+end
+
+-- A view is empty itself.
+function globals.next(...)
+    local source, key = ...
+    if type(source) ~= "table" then
+        refuse_arguments("next", raw_next, ...)
+    end
+    return raw_next(views[source] or source, key)
 end
 
 function globals.pcall(...)
