@@ -13,6 +13,8 @@ use crate::error::{CliError, CliResult};
 
 /// A node with replicas looks for expired keys for up to 500 ms before it evicts. A load waits twice as long.
 const EVICTION_DELAY: Duration = Duration::from_secs(1);
+/// How often INFO is asked for the counts of all unsharded databases. That outlasts a failover.
+const INFO_ATTEMPTS_MAX: u32 = 50;
 /// The field of INFO that changes when a slot begins empty.
 const SLOT_RESETS: &str = "annulet_slot_reset_epoch_sum";
 const EMPTY_SLOTS: &str = "a node has failed, and its keys are lost";
@@ -179,4 +181,16 @@ impl ResetEpochSum {
     pub(crate) async fn check(&self, target: &mut Target) -> CliResult {
         if Self::read(target).await?.0 == self.0 { Ok(()) } else { Err(failure(EMPTY_SLOTS)) }
     }
+}
+
+/// Returns a number that changes when MOVE puts a key into an unsharded database, or takes one out.
+pub(crate) async fn unsharded_moves(target: &mut Target) -> CliResult<u64> {
+    // Each INFO waits for the owners that have not answered, for at least 200 ms.
+    for _ in 0..INFO_ATTEMPTS_MAX {
+        let info = target.call_words(&["INFO", "annulet", "keyspace"].map(str::as_bytes)).await?;
+        if number(&info, "annulet_databases_not_counted")? == 0 {
+            return number(&info, "annulet_unsharded_moves");
+        }
+    }
+    Err(failure("the node of an unsharded database does not answer"))
 }

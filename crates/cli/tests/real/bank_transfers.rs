@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use crate::large_migrations::describe;
 use crate::support::background::BackgroundTask;
+use crate::support::cluster::{address, text};
 use crate::support::process::Process;
 use crate::support::{Client, Cluster, Value, process, unsharded, wait};
 use crate::unsharded::{holder, resize};
@@ -190,6 +191,35 @@ fn each_backup_of_a_sharded_database_has_all_the_money() {
         assert_eq!(balances.iter().sum::<i64>(), 0);
     }
     transfers.into_iter().for_each(BackgroundTask::stop);
+}
+
+#[test]
+fn a_backup_has_each_key_once_or_fails_while_move_carries_keys_to_an_unsharded_database() {
+    const ACCOUNTS: usize = 500;
+    let cluster = Cluster::start(2);
+    let port = cluster.ports()[0];
+    let names = Vec::from_iter((0..ACCOUNTS).map(account));
+    Client::connect(port).pipeline(&Vec::from_iter(names.iter().map(|it| vec!["SET", it, "0"])));
+    let mover = BackgroundTask::start(move |stop| {
+        let mut clients = [Client::connect(port), Client::connect(unsharded(port))];
+        for step in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let from = step / ACCOUNTS % 2;
+            let request = ["MOVE", &account(step % ACCOUNTS), &(1 - from).to_string()];
+            assert_eq!(clients[from].call(&request), Value::Integer(1));
+        }
+    });
+    let directory = tempfile::TempDir::new().expect("a temporary directory");
+    let backup = || {
+        let mut command = process::annulet();
+        command.arg("backup").arg(directory.path().join("backup.rdb"));
+        text(&command.args(["--node", &address(port)]).output().expect("annulet starts"))
+    };
+    let complete = format!(": {ACCOUNTS} keys,");
+    let output = backup();
+    assert!(output.contains(&complete) || output.contains("could lack the keys"), "{output}");
+    mover.stop();
+    let output = backup();
+    assert!(output.contains(&complete), "{output}");
 }
 
 /// Starts clients whose transactions always keep some of 30 accounts locked.

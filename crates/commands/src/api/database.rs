@@ -1,7 +1,7 @@
 //! The modes and groups of the logical databases, and the rules for commands that name another database.
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use annulet_catalogue::Flags;
@@ -22,6 +22,8 @@ pub struct DatabaseModes {
     /// One bit for each database that has closed keys.
     closed: AtomicU16,
     is_paused: AtomicBool,
+    /// By number, how many keys MOVE has put into or taken out of the database on this node.
+    moves: [AtomicU64; DATABASES as usize],
     state: RwLock<ModesState>,
 }
 
@@ -53,7 +55,24 @@ impl DatabaseModes {
             number += 1;
         }
         let state = RwLock::new(ModesState { placement, former_groups: placement.groups });
-        Self { selected, closed: AtomicU16::new(0), is_paused: AtomicBool::new(false), state }
+        let moves = [const { AtomicU64::new(0) }; DATABASES as usize];
+        Self {
+            selected,
+            closed: AtomicU16::new(0),
+            is_paused: AtomicBool::new(false),
+            moves,
+            state,
+        }
+    }
+
+    /// Counts a key that MOVE puts into or takes out of `db`. The caller has locked the key's slot, which orders the count before a dump.
+    pub(crate) fn count_move(&self, db: Db) {
+        self.moves[usize::from(db.number())].fetch_add(1, SeqCst);
+    }
+
+    /// Returns how many keys MOVE has put into or taken out of `db` on this node.
+    pub fn moves(&self, db: Db) -> u64 {
+        self.moves[usize::from(db.number())].load(SeqCst)
     }
 
     fn state(&self) -> RwLockReadGuard<'_, ModesState> {

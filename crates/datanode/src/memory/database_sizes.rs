@@ -10,9 +10,14 @@ use crate::config::eviction_policy::EvictionPolicy;
 use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
 use crate::state::stats;
 
-/// The key counts of the unsharded databases by number; `None` for a database that has not been counted.
+/// The counts of the unsharded databases.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
-pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as usize]);
+pub(crate) struct UnshardedDbSizes {
+    /// The key counts by number; `None` for a database that has not been counted.
+    pub(crate) counts: [Option<KeyCounts>; DATABASES as usize],
+    /// The owners' [counts of MOVE](annulet_commands::DatabaseModes::moves), by which a backup notices a key that passes between its dumps.
+    pub(crate) moves: [u64; DATABASES as usize],
+}
 
 impl UnshardedDbSizes {
     /// Counts the databases that this node serves. Does not wait for slow commands.
@@ -24,7 +29,8 @@ impl UnshardedDbSizes {
     pub(crate) fn count_with(&mut self, memory: &Memory, stats_of: impl Fn(Slot) -> SlotStats) {
         for db in databases(memory) {
             if let Some(figures) = db.slot().map(&stats_of).filter(|it| it.serves) {
-                self.0[usize::from(db.number())] = Some(figures.database(db));
+                self.counts[usize::from(db.number())] = Some(figures.database(db));
+                self.moves[usize::from(db.number())] = memory.commands.databases.moves(db);
             }
         }
     }
@@ -32,14 +38,15 @@ impl UnshardedDbSizes {
     /// Returns the slots of the databases that have not been counted.
     pub(crate) fn missing_slots(&self, memory: &Memory) -> impl Iterator<Item = Slot> {
         databases(memory)
-            .filter(|db| self.0[usize::from(db.number())].is_none())
+            .filter(|db| self.counts[usize::from(db.number())].is_none())
             .filter_map(Db::slot)
     }
 
     /// Takes over the counts of the databases that another node has counted.
     pub(crate) fn merge(&mut self, other: &Self) {
-        for (counts, theirs) in self.0.iter_mut().zip(other.0) {
-            *counts = theirs.or(*counts);
+        for number in (0..other.counts.len()).filter(|it| other.counts[*it].is_some()) {
+            self.counts[number] = other.counts[number];
+            self.moves[number] = other.moves[number];
         }
     }
 }

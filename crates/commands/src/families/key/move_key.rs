@@ -57,6 +57,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         is_free
     });
     let moved = is_free && cx.remove(key);
+    if moved {
+        [cx.db(), target].into_iter().for_each(|db| cx.databases().count_move(db));
+    }
     reply.integer(i64::from(moved));
     Ok(())
 }

@@ -68,8 +68,8 @@ pub(crate) static INTERNAL: [Spec; 9] = [
     VALUE,
     Spec { name: "*rename-to", extras: RENAMED, ..PUT },
     Spec { name: "*rename-from", extras: RENAMED, ..REMOVE },
-    Spec { name: "*move-to", extras: MOVED, ..PUT },
-    Spec { name: "*move-from", extras: MOVED, ..REMOVE },
+    Spec { name: "*move-to", extras: MOVED, run: Run::Keys(move_to), ..PUT },
+    Spec { name: "*move-from", extras: MOVED, run: Run::Keys(move_from), ..REMOVE },
     Spec { name: "*copy-to", extras: &Extras { events: EventRule::Copy, ..Extras::NONE }, ..PUT },
     Spec {
         name: "*sort-to",
@@ -153,6 +153,16 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     }
     reply.integer(is_free.into());
     Ok(())
+}
+
+fn move_to(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    cx.databases().count_move(cx.db());
+    store(cx, args, reply)
+}
+
+fn move_from(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    cx.databases().count_move(cx.db());
+    super::del::remove(cx, args, reply)
 }
 
 /// Returns the error for an internal request that is not valid.

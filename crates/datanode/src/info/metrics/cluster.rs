@@ -76,16 +76,17 @@ pub(super) const ANNULET: &[MetricRow] = &[
         databases.map(|(_, counts)| counts.keys).sum()
     }),
     MetricRow::gauge("annulet_unsharded_keys", |it| {
-        it.slots().unsharded.0.iter().flatten().map(|db| db.keys).sum()
+        it.slots().unsharded.counts.iter().flatten().map(|db| db.keys).sum()
     }),
     MetricRow::text("annulet_databases", |it| {
-        let own = it.slots().unsharded.0.iter().enumerate().filter(|(_, db)| db.is_some());
+        let own = it.slots().unsharded.counts.iter().enumerate().filter(|(_, db)| db.is_some());
         own.map(|(number, _)| number.to_string()).collect::<Vec<_>>().join(",")
     }),
     MetricRow::gauge("annulet_databases_not_counted", |it| {
         let should_list_all = it.cluster_counts.is_some() || it.is_for_script;
         if should_list_all { it.unsharded().missing_slots(&it.node.memory).count() as u64 } else { 0 }
     }),
+    MetricRow::gauge("annulet_unsharded_moves", |it| it.unsharded().moves.iter().sum()),
     MetricRow::text("annulet_state", |it| {
         let view = it.node.topology.view();
         let me = it.node.topology.me();

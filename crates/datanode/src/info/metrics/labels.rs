@@ -21,7 +21,7 @@ fn databases(snapshot: &MetricsSnapshot) -> impl Iterator<Item = (String, KeyCou
     (0..DATABASES).filter_map(move |number| {
         let counts = match sharded.contains(number) {
             true => snapshot.slots().sharded[usize::from(number)],
-            false => snapshot.unsharded().0[usize::from(number)]?,
+            false => snapshot.unsharded().counts[usize::from(number)]?,
         };
         (counts.keys > 0).then(|| (format!("db{number}"), counts))
     })
