@@ -11,6 +11,7 @@ use crate::support::cluster::{
     wait_for_port,
 };
 use crate::support::process::Process;
+use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
 
 const KEYS: usize = 1000;
@@ -73,12 +74,17 @@ fn a_second_cluster_stops_serving_when_the_survivors_come_late_and_says_how_to_j
     assert_eq!(client.call(&["EXISTS", "k:1"]), Value::Integer(0));
     assert_eq!(transaction.call(&["MULTI"]), Value::ok());
     assert!(!transaction.call(&["SET", "lock", "1", "NX"]).is_error());
+    let [mut subscriber, mut worker] = [(); 2].map(|()| Client::connect(port));
+    assert!(!subscriber.call(&["SUBSCRIBE", "news"]).is_error());
+    worker.send(&request(&["BLPOP", "jobs", "0"])).expect("sent");
 
     signal_all(&mut cluster, &survivors, Signal::CONT);
     wait::until("the node stops serving", WITHIN, || client.call(&["GET", "k:1"]).is_error());
     let error = client.call(&["GET", "k:1"]).text();
     assert!(error.starts_with("CLUSTERDOWN") && error.contains("second cluster"), "{error}");
     assert!(transaction.call(&["EXEC"]).is_error());
+    assert!(worker.read().expect("a reply").text().starts_with("CLUSTERDOWN"));
+    assert_eq!(subscriber.read().expect_err("closed").kind(), std::io::ErrorKind::UnexpectedEof);
     let (code, reason) = page(metrics, "/readyz");
     assert!(code == 503 && reason.contains("second cluster"), "{code} {reason}");
     wait::until("the status and the logs say why", WITHIN, || {

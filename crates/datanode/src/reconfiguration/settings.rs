@@ -29,6 +29,7 @@ use crate::config::fsync_policy::FsyncPolicy;
 use crate::memory::compression;
 use crate::node::Node;
 use crate::state::acl;
+use crate::state::network::ControlLinkState;
 
 /// How long a change may wait for the link to the NameNode.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -396,7 +397,9 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
         .filter(|(name, _)| !ClusterPolicy::SETTINGS.contains(name) && !is_sensitive(name))
     {
         if name == CLIENT_PAUSE {
-            node.clients.pause.apply_stored(value, &node.clients);
+            // The link is not up yet while the answer to a registration is applied, whose settings may be old.
+            let is_fresh = *node.network.control_link.borrow() == ControlLinkState::Linked;
+            node.clients.pause.apply_stored(value, is_fresh, &node.clients);
             continue;
         }
         let mut new = current.clone();

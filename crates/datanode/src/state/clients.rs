@@ -23,6 +23,7 @@ use self::buffers::{BufferTotals, ClientBuffers};
 use self::graceful_close::GracefulClose;
 use self::reply_room::ReplyRoom;
 use self::unblock::BlockState;
+pub(crate) use self::unblock::{BlockKind, BlockingCommand};
 use super::buffer_budget::BufferBudget;
 use super::sentinel_switches::SentinelSwitches;
 
@@ -47,6 +48,8 @@ pub(crate) struct Client {
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
+    /// The number of commands that CLIENT UNBLOCK has ended. It wraps around.
+    unblocked_commands: AtomicU32,
     /// The [generation](super::acl::Acl::generation) of the users that the connection has adopted.
     pub(crate) acl_generation: AtomicU32,
     /// The generation of the pause that the connection has confirmed; the maximum until it begins to read requests.
@@ -248,6 +251,7 @@ impl Clients {
             waker: Mutex::new(None),
             buffers: Mutex::new(ClientBuffers::new(!session.authenticated)),
             unblock: Mutex::default(),
+            unblocked_commands: AtomicU32::new(0),
             acl_generation: AtomicU32::new(0),
             pause_generation: AtomicU32::new(u32::MAX),
         });

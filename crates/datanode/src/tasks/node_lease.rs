@@ -121,7 +121,7 @@ impl Outage {
             (true, false) => tracing::info!("this node is in touch with the cluster again"),
             (false, false) | (true, true) => {}
         }
-        if is_cut_off {
+        if is_cut_off || node.lifecycle.suspension.is_refused() {
             // At each tick, because a client can turn on tracking without waiting.
             node.pubsub.broker.close_listeners();
         }

@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{BlockingSpec, DatabaseAccess, Mode, Run, Spec, UnblockMode};
+use annulet_commands::{BlockingSpec, DatabaseAccess, Mode, Run, Spec};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply};
 use annulet_ring::Slot;
@@ -35,6 +35,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::Retry;
 use crate::session::routing::large_reply;
+use crate::state::clients::BlockingCommand;
 use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
@@ -143,7 +144,7 @@ async fn run(
             (db, (slot, is_spread)) = (current, slot_of(shared, command, current)?);
             shared.writes.include_all_slots();
         }
-        if ends_with_null(shared, command, blocking.unblocked(), is_timed_out)? {
+        if ends_with_null(shared, command, &blocking, is_timed_out)? {
             Reply::new(out, command.head.version).null_array();
             return Ok(None);
         }
@@ -219,24 +220,25 @@ fn exclude_blocked_time(
     outcome
 }
 
-/// Returns whether a command ends without another attempt, because it has timed out or was `unblocked` by CLIENT UNBLOCK.
+/// Returns whether a command ends without another attempt, because it has timed out or was ended by CLIENT UNBLOCK.
 ///
 /// # Errors
-/// Fails if the user has lost the permission for the command, or if CLIENT UNBLOCK has asked for an error.
+/// Fails if the user has lost the permission for the command, if the node is in a second cluster, or if CLIENT UNBLOCK has asked for an error.
 fn ends_with_null(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    unblocked: Option<UnblockMode>,
+    blocking: &BlockingCommand<'_>,
     is_timed_out: bool,
 ) -> Result<bool, Error> {
-    let denial = shared.blocking.denial();
-    match unblocked {
-        // The attempt that was lost may have taken an element.
-        _ if shared.local_retry(command.reply_index).is_some() => Ok(false),
-        _ if let Some(error) = denial => Err(error),
-        Some(UnblockMode::WithError) => Err(Error::Unblocked),
-        Some(UnblockMode::AsTimeout) => Ok(true),
-        None => Ok(is_timed_out),
+    // The attempt that was lost may have taken an element.
+    if shared.local_retry(command.reply_index).is_some() {
+        return Ok(false);
+    }
+    let suspension = &shared.node.lifecycle.suspension;
+    let refusal = suspension.is_refused().then(|| suspension.reason()).flatten();
+    match shared.blocking.denial().or(refusal.map(|reason| Error::ClusterDown { reason })) {
+        Some(error) => Err(error),
+        None => Ok(blocking.end_if_unblocked()? || is_timed_out),
     }
 }
 

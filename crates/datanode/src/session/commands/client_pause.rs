@@ -23,6 +23,7 @@ use crate::session::barrier;
 use crate::session::connection::Connection;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
+use crate::state::clients::BlockKind;
 use crate::state::clients::pause::{StoredPause, extended};
 use crate::state::stats::CauseKind;
 
@@ -116,7 +117,7 @@ pub(super) fn hold_until(
         connection.session.closing = true;
     } else if connection.shared.is_idle() {
         barrier::wait_for(&connection.shared, Some(cause), async move |shared| {
-            let paused = shared.node.clients.begin_paused(&shared.client);
+            let paused = shared.node.clients.begin_wait(&shared.client, BlockKind::Pause);
             // These flags are checked after the registration. An earlier close shows here, and a later close cancels the wait.
             if shared.client.is_closing() || has_given_up(shared) || shared.is_abandoned() {
                 return;
@@ -179,7 +180,8 @@ pub(crate) async fn change(
         return change_node(node, new).await;
     }
     let stored = || {
-        StoredPause::decode(node.topology.view().settings().get(CLIENT_PAUSE).unwrap_or_default())
+        let view = node.topology.view();
+        StoredPause::decode(view.settings().get(CLIENT_PAUSE).unwrap_or_default(), false)
     };
     let store = |it: StoredPause| settings::change(shared, ConfigChange::of_pause(it.encode()));
     let StoredPause { unpauses, mut pause } = stored();

@@ -13,6 +13,7 @@ use crate::session::connection::Connection;
 use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
+use crate::util::parse::number;
 
 /// Whether a command was sent on its own or inside MULTI.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,11 +101,11 @@ pub(super) async fn run(
         // The functions of WAIT and WAITAOF only check the arguments.
         NodeCommand::Wait => {
             run_function().await?;
-            Ok(wait::for_replicas(shared, args, version).await)
+            wait::for_replicas(shared, args, version).await
         }
         NodeCommand::WaitAof => {
             run_function().await?;
-            Ok(wait::for_disks(shared, args, version).await)
+            wait::for_disks(shared, args, version).await
         }
         NodeCommand::Info if info::needs_other_nodes(shared, args) => {
             Ok(info::run(shared, args, version).await)
@@ -120,10 +121,13 @@ reason: "The node of the client to redirect to does not answer; cache nothing un
             }
         }
         NodeCommand::Unblock => {
+            let ended = || node.clients.unblocked_commands(number(args.at(2))?);
+            let ended_before = ended();
             let reply = run_function().await?;
             // After the reply the client may push an element, which a cancelled command must not take.
             node.clients.cancellations_confirmed().await;
-            Ok(reply)
+            // The command may have got its element or its timeout before the cancellation has reached it.
+            Ok(if ended() == ended_before { BytesMut::from(":0\r\n") } else { reply })
         }
         NodeCommand::ChangeUsers => {
             // Each change starts from the users that the previous change of this node has left.

@@ -4,14 +4,15 @@
 use std::time::Duration;
 
 use annulet_net::clock;
-use annulet_resp::{Args, Reply, Version};
+use annulet_resp::{Args, Error, Reply, Version};
 use annulet_ring::{NodeRef, SlotSet};
 use bytes::BytesMut;
 
 use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::connection::state::ConnectionState;
 use crate::session::connection::unconfirmed_writes::WriteTracker;
-use crate::util::notify;
+use crate::state::clients::BlockKind;
+use crate::util::notify::{self, Cancellation};
 use crate::util::parse::number;
 
 /// WAIT and WAITAOF check at this interval whether their connection is being closed, in milliseconds.
@@ -28,7 +29,7 @@ pub(super) async fn for_replicas(
     shared: &ConnectionState,
     args: Args<'_>,
     version: Version,
-) -> BytesMut {
+) -> Result<BytesMut, Error> {
     let mut out = BytesMut::new();
     let wanted = number(args.at(1)).unwrap_or(0);
     let deadline = deadline_of(args.at(2));
@@ -44,9 +45,9 @@ pub(super) async fn for_replicas(
         deadline,
         count,
     )
-    .await;
+    .await?;
     Reply::new(&mut out, version).integer(counts.replicas as i64);
-    out
+    Ok(out)
 }
 
 /// Runs WAITAOF: waits until enough nodes have synced the connection's writes to disk or the timeout passes, and returns the reply.
@@ -55,7 +56,7 @@ pub(super) async fn for_disks(
     shared: &ConnectionState,
     args: Args<'_>,
     version: Version,
-) -> BytesMut {
+) -> Result<BytesMut, Error> {
     let mut out = BytesMut::new();
     let wanted = CopyCounts {
         owners: number(args.at(1)).unwrap_or(0),
@@ -65,12 +66,12 @@ pub(super) async fn for_disks(
     let count = async |slots: &SlotSet, budget_ms| {
         count_synced(shared, slots, wanted.replicas, budget_ms, deadline).await
     };
-    let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, count).await;
+    let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, count).await?;
     let mut reply = Reply::new(&mut out, version);
     reply.array(2);
     reply.integer(counts.owners as i64);
     reply.integer(counts.replicas as i64);
-    out
+    Ok(out)
 }
 
 /// The numbers that WAIT and WAITAOF report: how many nodes have all writes of a connection. If the writes went to several slots, each
@@ -94,14 +95,18 @@ fn deadline_of(timeout: &[u8]) -> u64 {
 /// connection has written to. Returns the latest counts, or zeros if a failover may have lost the writes.
 ///
 /// `count` takes the slots and a timeout in milliseconds. Each owner waits at most that long for its replicas.
+///
+/// # Errors
+/// Fails if CLIENT UNBLOCK has asked for an error.
 async fn wait(
     shared: &ConnectionState,
     tracker: &WriteTracker,
     wanted: CopyCounts,
     deadline: u64,
     count: impl AsyncFn(&SlotSet, u64) -> CopyCounts,
-) -> CopyCounts {
+) -> Result<CopyCounts, Error> {
     let node = &shared.node;
+    let blocking = node.clients.begin_wait(&shared.client, BlockKind::Copies);
     let mut writes = tracker.take();
     let slots = match writes.as_ref().and_then(|it| it.slots.as_ref()) {
         Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
@@ -115,13 +120,13 @@ async fn wait(
         let counts = tokio::select! {
             biased;
             counts = count(&slots, left_ms.min(node.settings.initial.forward_timeout_ms)) => counts,
-            () = until_closing(shared) => count(&slots, 0).await,
+            () = until_ended(shared, &blocking.cancellation) => count(&slots, 0).await,
         };
         // This is checked after the count, because the answers may come from the successor of an owner that failed with the writes.
         if let Some(mut lost) = writes.take_if(|it| it.since_version.is_some_and(may_be_lost)) {
             lost.are_lost = true;
             tracker.set(Some(lost));
-            return CopyCounts::default();
+            return Ok(CopyCounts::default());
         }
         let is_enough = counts.owners >= wanted.owners && counts.replicas >= wanted.replicas;
         if is_enough && counts != CopyCounts::default() {
@@ -134,24 +139,26 @@ async fn wait(
                 writes.since_version = None;
                 tracker.set(Some(writes));
             }
-            return counts;
+            return Ok(counts);
         }
-        if is_enough || clock::boot_millis() >= deadline || shared.client.is_closing() {
+        let is_ended = shared.client.is_closing() || blocking.cancellation.is_cancelled();
+        if is_enough || clock::boot_millis() >= deadline || is_ended {
             tracker.set(writes);
+            blocking.end_if_unblocked()?;
             // The last round may have been too short for any replica to answer.
             let owners = counts.owners.max(previous.owners);
-            return CopyCounts { owners, replicas: counts.replicas.max(previous.replicas) };
+            return Ok(CopyCounts { owners, replicas: counts.replicas.max(previous.replicas) });
         }
         previous = counts;
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
     }
 }
 
-/// Returns soon after the node has begun to close the connection.
-async fn until_closing(shared: &ConnectionState) {
+/// Returns soon after the node has begun to close the connection, or CLIENT UNBLOCK has cancelled the command.
+async fn until_ended(shared: &ConnectionState, cancellation: &Cancellation) {
     loop {
         tokio::time::sleep(Duration::from_millis(CLOSING_CHECK_MS)).await;
-        if shared.client.is_closing() {
+        if shared.client.is_closing() || cancellation.is_cancelled() {
             return;
         }
     }

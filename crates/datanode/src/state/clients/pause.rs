@@ -19,12 +19,13 @@ pub(crate) struct StoredPause {
 
 impl StoredPause {
     /// Parses the value of the setting. An invalid one is no pause. The pause lasts no longer than it was meant to, even if the clock of
-    /// the node that has stored it was ahead.
-    pub(crate) fn decode(text: &str) -> Self {
+    /// the node that has stored it was ahead. If the value `is_fresh`, the pause lasts no shorter either, even if this node's clock is ahead.
+    pub(crate) fn decode(text: &str, is_fresh: bool) -> Self {
         let mut numbers = text.split(' ').map(|word| word.parse().unwrap_or(0));
         let [unpauses, until_ms, reads, duration_ms] =
             std::array::from_fn(|_| numbers.next().unwrap_or(0));
-        let until_ms = until_ms.min(clock::unix_millis().saturating_add(duration_ms));
+        let from_now_ms = clock::unix_millis().saturating_add(duration_ms);
+        let until_ms = if is_fresh { from_now_ms } else { until_ms.min(from_now_ms) };
         Self { unpauses, pause: ClientPause { until_ms, includes_reads: reads > 0 } }
     }
 
@@ -79,9 +80,9 @@ impl PauseState {
         !self.is_on(clock::unix_millis()) || clients.find_unconfirmed(self.generation()).is_none()
     }
 
-    /// Applies a new value of the cluster setting.
-    pub(crate) fn apply_stored(&self, text: &str, clients: &Clients) {
-        let StoredPause { unpauses, pause } = StoredPause::decode(text);
+    /// Applies a new value of the cluster setting. The value `is_fresh` if it was stored a moment ago.
+    pub(crate) fn apply_stored(&self, text: &str, is_fresh: bool, clients: &Clients) {
+        let StoredPause { unpauses, pause } = StoredPause::decode(text, is_fresh);
         let has_ended = self.unpauses.swap(unpauses, SeqCst) != unpauses;
         self.change(clients, |old| if has_ended { pause } else { extended(old, pause) });
     }
@@ -124,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_setting_of_the_first_release_is_read_and_written() {
-        let stored = StoredPause::decode("2 1000 1 0");
+        let stored = StoredPause::decode("2 1000 1 0", false);
         assert_eq!(
             (stored.unpauses, stored.pause.until_ms, stored.pause.includes_reads),
             (2, 1000, true)

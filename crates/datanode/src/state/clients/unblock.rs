@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use annulet_commands::UnblockMode;
+use annulet_resp::Error;
 
 use super::{Client, Clients};
 use crate::util::notify::{CancelGuard, Cancellation};
@@ -13,10 +14,21 @@ pub(super) enum BlockState {
     /// No blocking command is in progress.
     #[default]
     Idle,
-    /// The command waits until the guard is dropped. CLIENT UNBLOCK does not end the wait for a pause.
-    Waiting { _guard: CancelGuard, is_paused: bool },
+    /// The command waits until the guard is dropped.
+    Waiting { _guard: CancelGuard, kind: BlockKind },
     /// The command was cancelled, and the owner of its slot has not confirmed that yet. `None`: the connection closes.
     Cancelled(Option<UnblockMode>),
+}
+
+/// What a blocked client waits for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum BlockKind {
+    /// An element, as BLPOP does.
+    Element,
+    /// The end of a pause. CLIENT UNBLOCK does not end this wait.
+    Pause,
+    /// Copies of its writes, as WAIT does. This wait takes nothing, so it goes on if the client closes its sending side.
+    Copies,
 }
 
 /// A client's blocking command, which can be cancelled until this is dropped.
@@ -36,8 +48,12 @@ impl Client {
     /// wait.
     pub(crate) fn unblock(&self, by: Option<UnblockMode>) -> bool {
         let mut state = self.unblock.lock();
-        let is_waiting =
-            matches!(*state, BlockState::Waiting { is_paused, .. } if !is_paused || by.is_none());
+        let is_waiting = match *state {
+            BlockState::Waiting { kind: BlockKind::Element, .. } => true,
+            BlockState::Waiting { kind: BlockKind::Pause, .. } => by.is_none(),
+            BlockState::Waiting { kind: BlockKind::Copies, .. } => by.is_some(),
+            BlockState::Idle | BlockState::Cancelled(_) => false,
+        };
         if is_waiting {
             *state = BlockState::Cancelled(by);
         }
@@ -46,11 +62,17 @@ impl Client {
 }
 
 impl BlockingCommand<'_> {
-    /// Returns how CLIENT UNBLOCK has ended the command, if it has.
-    pub(crate) fn unblocked(&self) -> Option<UnblockMode> {
-        match *self.client.unblock.lock() {
-            BlockState::Cancelled(by) => by,
-            BlockState::Idle | BlockState::Waiting { .. } => None,
+    /// Returns whether CLIENT UNBLOCK has cancelled the command, which then has to reply as after its timeout.
+    ///
+    /// # Errors
+    /// Fails if CLIENT UNBLOCK has asked for an error.
+    pub(crate) fn end_if_unblocked(&self) -> Result<bool, Error> {
+        let BlockState::Cancelled(Some(by)) = *self.client.unblock.lock() else { return Ok(false) };
+        // The lock in `drop` publishes this count to a caller that has waited for the confirmation.
+        self.client.unblocked_commands.fetch_add(1, Ordering::Relaxed);
+        match by {
+            UnblockMode::AsTimeout => Ok(true),
+            UnblockMode::WithError => Err(Error::Unblocked),
         }
     }
 }
@@ -70,7 +92,7 @@ impl Clients {
         if self.closes_consumers.load(Ordering::SeqCst) {
             client.close_lingering();
         }
-        self.begin_wait(client, false)
+        self.begin_wait(client, BlockKind::Element)
     }
 
     /// [Stops](Client::stop) the connections that have ever sent a blocking command, and closes those that send one later.
@@ -86,14 +108,14 @@ impl Clients {
         has_closed
     }
 
-    /// Registers a client that waits for the end of a pause. As in Redis, it counts as blocked.
-    pub(crate) fn begin_paused<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
-        self.begin_wait(client, true)
-    }
-
-    fn begin_wait<'a>(&'a self, client: &'a Client, is_paused: bool) -> BlockingCommand<'a> {
+    /// Registers a client that waits. As in Redis, it counts as blocked whatever it waits for.
+    pub(crate) fn begin_wait<'a>(
+        &'a self,
+        client: &'a Client,
+        kind: BlockKind,
+    ) -> BlockingCommand<'a> {
         let (_guard, cancellation) = Cancellation::new();
-        *client.unblock.lock() = BlockState::Waiting { _guard, is_paused };
+        *client.unblock.lock() = BlockState::Waiting { _guard, kind };
         self.blocked.fetch_add(1, Ordering::Relaxed);
         BlockingCommand { clients: self, client, cancellation }
     }
@@ -101,6 +123,11 @@ impl Clients {
     /// Returns the number of clients in a blocking command.
     pub(crate) fn count_blocked(&self) -> usize {
         self.blocked.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many commands of a connection CLIENT UNBLOCK has ended; `None` if there is no such connection.
+    pub(crate) fn unblocked_commands(&self, id: u64) -> Option<u32> {
+        Some(self.open.lock().clients.get(&id)?.unblocked_commands.load(Ordering::Relaxed))
     }
 
     /// Ends the blocking command of a connection. Returns false if there is no such connection or it does not wait.

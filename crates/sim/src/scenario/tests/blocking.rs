@@ -39,6 +39,22 @@ fn client_unblock_ends_a_wait_for_keys_of_any_node_at_once_and_takes_no_element(
 }
 
 #[test]
+fn client_unblock_answers_0_if_the_element_is_already_on_its_way() {
+    let [a, b] = cluster::start();
+    let key = b.key();
+    let (mut blocked, id) = block(a, &[&format!("BLPOP {key} 0")]);
+    let [mut admin, mut producer] = [a.connect(), b.connect()];
+    run_for(Duration::from_millis(100));
+    a.partition_from(b);
+    producer.call(["RPUSH", &key, "element"]).is(1);
+    admin.send(format!("CLIENT UNBLOCK {id}"));
+    run_for(Duration::from_millis(100));
+    cluster::heal();
+    admin.read().is(0);
+    blocked.read().is([key.as_str(), "element"]);
+}
+
+#[test]
 fn a_client_that_has_gone_or_was_killed_takes_no_element() {
     let [a, b] = cluster::start();
     for key in [a.key(), b.key()] {

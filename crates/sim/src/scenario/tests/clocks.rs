@@ -125,3 +125,13 @@ fn a_client_pause_from_a_node_whose_clock_is_ahead_lasts_no_longer_than_requeste
     [a, b].iter().for_each(|node| node.call("SET k 1").ok());
     assert!((500..2000).contains(&(now() - began).as_millis()));
 }
+
+#[test]
+fn a_client_pause_also_holds_on_a_node_whose_clock_is_ahead() {
+    let [a, b] = cluster::start();
+    b.set_clock_error(HOUR_S);
+    a.call("CLIENT PAUSE 1000 WRITE").ok();
+    let began = now();
+    b.call("SET k 1").ok();
+    assert!((500..2000).contains(&(now() - began).as_millis()));
+}

@@ -155,6 +155,22 @@ fn a_client_that_is_killed_while_it_waits_for_a_silent_replica_gets_its_reply_at
 }
 
 #[test]
+fn client_unblock_ends_a_wait_for_replicas() {
+    let [owner, _] = cluster::with().replicas(1).start();
+    let mut client = owner.connect();
+    let id = client.call("CLIENT ID").integer();
+    client.call(["SET", &owner.key(), "v"]).ok();
+    client.send("WAIT 2 0");
+    owner.wait_for_info("blocked_clients", 1);
+    owner.call(format!("CLIENT UNBLOCK {id}")).is(1);
+    client.read().is(1);
+    client.send("WAIT 2 0");
+    owner.wait_for_info("blocked_clients", 1);
+    owner.call(format!("CLIENT UNBLOCK {id} ERROR")).is(1);
+    client.read().fails("UNBLOCKED");
+}
+
+#[test]
 fn wait_asks_the_successor_of_an_owner_that_hangs() {
     let [owner, b, _] = cluster::with().replicas(2).start();
     let mut client = b.connect();
