@@ -6,6 +6,7 @@ mod table;
 
 use std::io::{IsTerminal, Write};
 
+pub(crate) use annulet_cluster::coordinator::count;
 pub(crate) use progress::ProgressReporter;
 pub(crate) use style::{Colour, Style};
 pub(crate) use table::{Cell, Table};
@@ -47,9 +48,13 @@ pub(crate) fn confirm() -> CliResult {
     }
 }
 
-/// Formats a share of `whole` as `33.3 %`.
+/// Formats a share of `whole` as `33.3 %`. Only the whole is `100.0 %`.
 pub(crate) fn percent(part: u64, whole: u64) -> String {
-    if whole == 0 { "-".to_owned() } else { format!("{:.1} %", part as f64 * 100.0 / whole as f64) }
+    let percent = part as f64 * 100.0 / whole as f64;
+    match whole {
+        0 => "-".to_owned(),
+        _ => format!("{:.1} %", if part < whole { percent.min(99.9) } else { percent }),
+    }
 }
 
 /// Formats bytes with three digits at most, in units of 1024.
@@ -83,12 +88,6 @@ pub(crate) fn time_of_day(unix_millis: u64) -> String {
     format!("{:02}:{:02}:{:02}.{millis:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
-/// Formats a number with its noun: `1 slot`, `2 slots`.
-pub(crate) fn count(number: u64, thing: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {thing}{plural}")
-}
-
 /// Formats database numbers as `0,3,6`, and none as `-`.
 pub(crate) fn number_list(numbers: impl Iterator<Item = u8>) -> String {
     let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
@@ -98,6 +97,11 @@ pub(crate) fn number_list(numbers: impl Iterator<Item = u8>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_whole_is_a_hundred_percent() {
+        assert_eq!([1, 4095, 4096].map(|it| percent(it, 4096)), ["0.0 %", "99.9 %", "100.0 %"]);
+    }
 
     #[test]
     fn sizes_keep_to_three_digits() {

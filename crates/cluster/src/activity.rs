@@ -19,8 +19,14 @@ pub struct Activity {
     pub misses: u64,
     /// Keys that were evicted since the node started.
     pub evictions: u64,
+    /// Milliseconds since the node started.
+    pub uptime_ms: u64,
+    /// A random number that the nodes of one process have in common, as those of `annulet dev` do.
+    pub process: u64,
     /// The CPU time of the node's process in milliseconds.
     pub cpu_ms: u64,
+    /// An estimate of the time that the node has spent on commands, by which the nodes of one process divide `cpu_ms`.
+    pub work_micros: u64,
     /// A histogram of the latencies of the node's own clients: the number of requests in each bucket, by its upper bound in nanoseconds.
     /// CONFIG RESETSTAT empties it, and the next two fields too.
     pub latencies: BTreeMap<u64, u64>,
@@ -32,7 +38,7 @@ pub struct Activity {
     pub largest_keys: LargestKeys,
     /// The slots with the most commands in the last few seconds, the hottest first.
     pub hot_slots: Vec<HotSlot>,
-    /// The latest entries of the slow log, the newest first.
+    /// The slowest commands of the last five minutes, the slowest first.
     pub slow_commands: Vec<SlowCommand>,
 }
 
@@ -56,7 +62,7 @@ pub struct LargestKeys {
 /// A key with its size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LargeKey {
-    /// The beginning of the key, with escapes for bytes that are not printable ASCII.
+    /// The key, as [`printable`](annulet_ring::printable) spells it.
     pub key: String,
     /// The number of the key's database.
     pub db: u8,
@@ -75,7 +81,7 @@ pub struct HotSlot {
     pub slot: Slot,
     /// An estimate from sampled commands.
     pub commands_per_second: u64,
-    /// The beginning of a sampled key: of the one with the majority of the samples, if there is one.
+    /// A sampled key: the one with the majority of the samples, if there is one.
     pub key: String,
 }
 

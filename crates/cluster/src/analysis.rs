@@ -5,8 +5,9 @@
 
 mod prefixes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use annulet_ring::printable;
 use serde::{Deserialize, Serialize};
 
 pub use self::prefixes::{KeySample, Observation, PrefixCounts, PrefixName, group_by_prefix};
@@ -299,7 +300,7 @@ impl Analysis {
             unexplained(whole.misses.iter().sum(), reads - hits);
         let row = |(name, counts): (PrefixName, PrefixCounts)| PrefixRow {
             db: name.as_ref().map(|(db, _)| *db),
-            prefix: name.map(|(_, prefix)| prefix),
+            prefix: name.map(|(_, prefix)| printable(prefix.as_bytes())),
             keys: counts.keys.round() as u64,
             memory_bytes: counts.bytes as u64,
             memory_share: counts.bytes / whole.bytes.max(1.0),
@@ -329,13 +330,21 @@ fn unexplained(estimate: f64, measured: f64) -> f64 {
 
 /// Adds up the forecasts of all nodes, which have had `reads` in all. Appends to `notes` what is missing, and why.
 fn forecast(nodes: &[&NodeAnalysis], reads: f64, notes: &mut Vec<String>) -> Option<Forecast> {
-    let gaps = BTreeSet::from_iter(nodes.iter().filter_map(|it| it.forecast.gap));
-    notes.extend(gaps.first().map(|gap| gap.note()));
     let ratio = |hits: &dyn Fn(&NodeForecast) -> Option<f64>| {
         let hits = nodes.iter().map(|it| hits(&it.forecast)).sum::<Option<f64>>()?;
         (reads > 0.0).then(|| hits / reads)
     };
-    ratio(&|it| it.hits_at(1.0))?;
+    let present = ratio(&|it| it.hits_at(1.0));
+    let one_node_less = ratio(&|it| it.hits_with_nodes(-1));
+    let one_node_more = ratio(&|it| it.hits_with_nodes(1));
+    let twice_the_memory = ratio(&NodeForecast::hits_with_twice_the_memory);
+    // A gap that only shortens the curve needs no note.
+    if [present, one_node_more, twice_the_memory].contains(&None)
+        || nodes.len() > 1 && one_node_less.is_none()
+    {
+        notes.extend(nodes.iter().filter_map(|it| it.forecast.gap).min().map(ForecastGap::note));
+    }
+    present?;
     let memory_bytes = nodes.iter().map(|it| it.memory_bytes_max).fold(0, u64::saturating_add);
     if nodes.iter().any(|it| it.forecast.has_unsharded_evictions) {
         notes.push("An unsharded database evicts keys that are read again. Another node does not help it, and the forecast leaves it unchanged.".into());
@@ -351,9 +360,9 @@ fn forecast(nodes: &[&NodeAnalysis], reads: f64, notes: &mut Vec<String>) -> Opt
     Some(Forecast {
         nodes: nodes.len(),
         memory_bytes,
-        one_node_less: ratio(&|it| it.hits_with_nodes(-1)),
-        one_node_more: ratio(&|it| it.hits_with_nodes(1)),
-        twice_the_memory: ratio(&NodeForecast::hits_with_twice_the_memory),
+        one_node_less,
+        one_node_more,
+        twice_the_memory,
         curve: SIZES.into_iter().filter_map(point).collect(),
     })
 }
@@ -411,6 +420,17 @@ mod tests {
         let started = Analysis::merge(&[answer(2, 0), ("b".to_owned(), Some(new))]);
         assert_eq!((started.forecast, started.notes), (None, vec![ForecastGap::Started.note()]));
         assert_eq!(Analysis::merge(&[]).forecast, None);
+    }
+
+    #[test]
+    fn a_lack_of_data_is_named_only_if_a_figure_is_missing() {
+        for (known_sizes, notes) in [(8, 0), (7, 1)] {
+            let (id, mut analysis) = answer(3, 0);
+            let forecast = &mut analysis.as_mut().unwrap().forecast;
+            forecast.curve[known_sizes..].fill(None);
+            forecast.gap = Some(ForecastGap::Started);
+            assert_eq!(Analysis::merge(&vec![(id, analysis); 3]).notes.len(), notes);
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub use migration_order::{ImportRoom, MigrationOrder};
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
 pub use traffic::{HotKey, Traffic};
-pub use version::{IncompatibleRelease, PROTOCOL_VERSION, RELEASE, check_protocol};
+pub use version::{IncompatibleRelease, PROTOCOL_VERSION, RELEASE, UPGRADE_STEPS, check_protocol};
 pub use workload::{SlotLoad, WORKLOAD_WINDOW_MS, Workload};
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
@@ -93,6 +93,10 @@ pub struct Registration {
     /// The node's own IP address on this link, unless it is a loopback address. It shows which NameNodes share the node's machine.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub local_ip: String,
+    /// The node's end of this link. The NameNode's server removes it if the connection really comes from there, so the coordinator sees
+    /// it only if a proxy or NAT is in between.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxied_address: Option<std::net::SocketAddr>,
     /// Seed of the key hash in that cluster, so that a NameNode that has lost its store can continue.
     #[serde(default)]
     pub hash_seed: Option<u64>,

@@ -36,7 +36,7 @@ fn assert_includes(written: &str, recorded: &str) {
 
 #[test]
 fn recorded_messages_to_the_namenode_keep_all_their_fields() {
-    for (verb, body) in messages(include_str!("recorded_formats/to-namenode-31.txt")) {
+    for (verb, body) in messages(include_str!("recorded_formats/to-namenode-32.txt")) {
         let written = ToNameNode::decode(verb.as_bytes(), body.as_bytes()).expect(body).encode();
         assert_eq!(written.0, verb);
         assert_includes(&written.1, body);
@@ -45,7 +45,7 @@ fn recorded_messages_to_the_namenode_keep_all_their_fields() {
 
 #[test]
 fn recorded_messages_to_a_datanode_keep_all_their_fields() {
-    for (verb, body) in messages(include_str!("recorded_formats/to-datanode-31.txt")) {
+    for (verb, body) in messages(include_str!("recorded_formats/to-datanode-32.txt")) {
         let written = ToNode::decode(verb.as_bytes(), body.as_bytes()).expect(body).encode();
         assert_eq!(written.0, verb);
         assert_includes(&written.1, body);

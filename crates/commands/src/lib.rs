@@ -72,5 +72,5 @@ pub use families::transactions::{
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{
     CommandArgs, RdbDialect, RdbEncodeError, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord,
-    RestorePlan, SUSPENDED_DEADLINES, has_idempotent_ids, printable, read_libraries,
+    RestorePlan, SUSPENDED_DEADLINES, has_idempotent_ids, read_libraries,
 };

@@ -128,9 +128,13 @@ function showPrefixes(prefixes) {
 
 /** Fills the panels of the analysis, which is null until the nodes have reported their samples. */
 export function showAnalysis(analysis) {
-  const { hit_ratio, forecast, misses, prefixes, notes } = analysis ?? {};
-  showForecast(hit_ratio, forecast);
-  show("analysis-notes", ...(notes ?? []).map(note));
-  showMisses(misses);
-  showPrefixes(prefixes ?? []);
+  if (!analysis) {
+    frame.hidden = true;
+    show("analysis-notes");
+    return ["forecast", "misses", "prefixes"].forEach((panel) => show(panel, note("Loading the samples of the nodes…")));
+  }
+  showForecast(analysis.hit_ratio, analysis.forecast);
+  show("analysis-notes", ...analysis.notes.map(note));
+  showMisses(analysis.misses);
+  showPrefixes(analysis.prefixes);
 }

@@ -3,8 +3,8 @@
 import { showAnalysis } from "./analysis.js";
 import { focusCharts, hitRatio, showCharts } from "./charts.js";
 import {
-  ago, badge, byName, bytes, colour, count, cpu, duration, element, exact, keyName, keysOf, meter, nodeLabel, note, percent, plural, show, table,
-  timeOfDay, titled,
+  ago, badge, byName, bytes, colour, count, cpu, duration, element, exact, keyName, keysOf, meter, nodeLabel, note, percent, plural, selectable,
+  show, table, timeOfDay, titled,
 } from "./format.js";
 import { showRing } from "./ring.js";
 
@@ -19,9 +19,11 @@ const FAILURES_MAX = 3;
 const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad", dead: "bad", unhealthy: "bad", demoted: "warn" };
 
 let overview = null;
+/** When the NameNode has made `overview`, by the clock of the browser. */
+let overviewMs;
 let samples = [];
 let events = [];
-/** The ids of the node under the pointer, and of the one that was clicked. */
+/** The ids of the node under the pointer, and of the one that was selected. */
 let hovered, pinned;
 
 const label = (word) => badge(TONES[word] ?? "info", word);
@@ -93,7 +95,7 @@ function showNodes() {
   const focus = [hovered, pinned].find((id) => overview.nodes.some((node) => node.id === id));
   const sample = (node) => samples.at(-1)?.nodes[node.id];
   const columns = [
-    ["Node", "", (it) => nodeLabel(it.id, it.id)],
+    ["Node", "", (it) => Object.assign(selectable(it.id, nodeLabel(it.id, it.id)), { ariaPressed: it.id === pinned })],
     ["State", "", (it) => label(stateOf(it))],
     ["Slots", "number optional", (it) => exact(it.slots)],
     ["As replica", "number optional", (it) => exact(it.replica_slots)],
@@ -151,7 +153,7 @@ function showTraffic({ status: { traffic } }) {
   if (traffic.reads_per_second) summary.push(`${share(traffic.coalesced_reads_per_second)} of all reads coalesced`, `${share(traffic.near_cache_hits_per_second)} from near caches`);
   if (traffic.cross_zone_bytes_per_second) summary.push(`${bytes(traffic.cross_zone_bytes_per_second)}/s between zones`);
   show("traffic", summary.join(" · "));
-  show("hot-keys", !traffic.hot_keys.length ? note("No key is hot.") : table(traffic.hot_keys, [
+  show("hot-keys", !traffic.hot_keys.length ? note("No key gets 1,000 requests per second.") : table(traffic.hot_keys, [
     ["Key", "fill", (it) => keyName(it.key)],
     ["DB", "", (it) => String(it.db)],
     ["Owner", "owner", (it) => nodeLabel(it.node)],
@@ -180,14 +182,14 @@ function showActivity({ hot_slots, slow_commands }) {
   };
   const lines = events.map((it) => element("p", "", label(it.kind), element("span", "", it.text), time(it.at_ms)));
   show("events", ...(lines.length ? lines : [note("Joins, failovers and losses will appear here.")]));
-  show("hot-slots", !hot_slots.length ? note("No slot is busy.") : table(hot_slots, [
+  show("hot-slots", !hot_slots.length ? note("No slot gets 1,000 requests per second.") : table(hot_slots, [
     ["Slot", "", ([, it]) => it.slot],
     ["Typical key", "fill", ([, it]) => keyName(it.key)],
     ["Owner", "owner", ([id]) => nodeLabel(id)],
     ["Requests/s", "number", ([, it]) => count(it.commands_per_second)],
   ]));
-  show("slow-commands", !slow_commands.length ? note("The slow logs are empty.") : table(slow_commands, [
-    ["Command", "fill", ([, it]) => keyName(`${it.name.toUpperCase().replace("|", " ")} ${it.key}`)],
+  show("slow-commands", !slow_commands.length ? note("No command has been slow.") : table(slow_commands, [
+    ["Command", "fill", ([, it]) => [element("code", "", `${it.name.toUpperCase().replace("|", " ")} `), keyName(it.key)]],
     ["Client waited", "number", ([, it]) => duration(it.micros * 1000)],
     ["Cause", "cause", ([, it]) => it.cause],
     ["Received by", "receiver", ([id]) => nodeLabel(id)],
@@ -207,6 +209,7 @@ async function refresh() {
   const [cluster, added] = await Promise.all([load("api/cluster"), load(`api/history/${samples.at(-1)?.at_ms ?? 0}`)]);
   if (cluster.overview) {
     ({ overview, events } = cluster);
+    overviewMs = Date.now() - cluster.overview_age_ms;
     overview.nodes.sort((a, b) => byName(a.id, b.id)).forEach((node) => colour(node.id));
     if (added.length) {
       samples = [...samples, ...added].filter((it) => it.at_ms > added.at(-1).at_ms - HISTORY_MS);
@@ -237,7 +240,8 @@ async function poll() {
     show("health", badge("bad", "Out of date"));
     // Polling stops, because each further request would use up an attempt at the password.
     if (status === 401) return show("warnings", element("p", "bad", "The password was refused. Reload the page to log in again."));
-    show("warnings", element("p", "bad", `${problem} This is the last known state; DataNodes keep serving without a NameNode.`));
+    const age = overview ? ` The page shows the state of ${timeOfDay(overviewMs)}, ${ago((Date.now() - overviewMs) / 1000)}.` : "";
+    show("warnings", element("p", "bad", problem + age));
   }
   setTimeout(poll, POLL_MS);
 }
@@ -259,11 +263,18 @@ addEventListener("pointermove", (event) => {
   hovered = nodeAt(event);
   showNodes();
 });
-addEventListener("pointerdown", (event) => {
-  // A node stays selected when the tab changes.
-  if (event.target.closest?.("nav")) return;
-  pinned = pinned === nodeAt(event) ? undefined : nodeAt(event);
+/** Selects a node. Selecting it again, or no node, ends the selection. */
+function select(id) {
+  pinned = pinned === id ? undefined : id;
   if (overview) showNodes();
+}
+// A node stays selected when the tab changes.
+addEventListener("pointerdown", (event) => event.target.closest?.("nav") || select(nodeAt(event)));
+addEventListener("keydown", (event) => {
+  if (event.key === "Escape") select(undefined);
+  if (!event.target.dataset?.selects || !["Enter", " "].includes(event.key)) return;
+  event.preventDefault();
+  select(event.target.dataset.selects);
 });
 addEventListener("hashchange", showTab);
 showTab();

@@ -1,7 +1,8 @@
 // The charts over time. Most have one line for each node; slow requests and errors are stacked bars.
 
 import {
-  byName, bytes, colour, count, cpu, duration, element, note, percent, plural, shortId, show, styled, sum, swatch, table, timeOfDay, titled,
+  byName, bytes, colour, count, cpu, duration, element, note, percent, plural, selectable, shortId, show, styled, sum, swatch, table, timeOfDay,
+  titled,
 } from "./format.js";
 import { AXIS, POWERS_OF_TWO, createPlot } from "./plot.js";
 
@@ -36,20 +37,21 @@ const totalRate = (nodes, field) => sum(nodes.flatMap((it) => Object.values(it[f
 
 // The keys are the values of `data-chart` in the page. `value` takes the sample of one node, and `total` takes those of all nodes.
 // `top` is the lowest upper end of the axis. A chart with `kinds` shows the rates in that field instead of a line for each node.
+// The figure of a chart with `hasPeak` is that of the highest node now, so its caption also names the highest point of the chart.
 const DEFINITIONS = {
   requests: { title: "Requests/s", hint: "lines include forwarded requests", format: count, top: 10, value: (it) => it.requests,
     totalName: "from clients", total: (all) => sum(all, (it) => it.client_requests) },
   latency: { title: "Latency p99", hint: "what clients wait; grey is the slowest request", format: duration, isLogarithmic: true,
     value: (it) => it.p99_nanos, backdrop: { name: "slowest request", value: (all) => highest(all, "max_nanos") },
-    totalName: "highest", total: (all) => highest(all, "p99_nanos") },
+    hasPeak: true, total: (all) => highest(all, "p99_nanos") },
   median: { title: "Latency p50", hint: "what a typical request waits", format: duration, isLogarithmic: true, value: (it) => it.p50_nanos,
-    totalName: "highest", total: (all) => highest(all, "p50_nanos") },
+    hasPeak: true, total: (all) => highest(all, "p50_nanos") },
   slow: { title: "Slow requests/s", hint: "by cause", format: count, top: 2, kinds: "slow", empty: "No request has been slow",
     totalName: "now", total: (all) => totalRate(all, "slow") },
   errors: { title: "Errors/s", hint: "error replies, by code", format: count, top: 2, kinds: "errors", empty: "No client has had an error",
     totalName: "now", total: (all) => totalRate(all, "errors") },
   cpu: { title: "CPU", hint: "100% is one core", format: cpu, top: 100, value: (it) => it.cpu_ms,
-    totalName: "busiest node", total: (all) => highest(all, "cpu_ms") },
+    hasPeak: true, total: (all) => highest(all, "cpu_ms") },
   hits: { title: "Hit ratio", format: percent, steps: [25, 50], top: 100, isFixed: true, value: (it) => hitRatio([it]),
     totalName: "overall", total: hitRatio },
   evictions: { title: "Evictions/s", format: count, top: 10, value: (it) => it.evictions,
@@ -57,13 +59,13 @@ const DEFINITIONS = {
   memory: { title: "Memory", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.memory,
     totalName: "in total", total: (all) => sum(all, (it) => it.memory) },
   lag: { title: "Replication lag", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.lag,
-    totalName: "highest", total: (all) => highest(all, "lag") },
+    hasPeak: true, total: (all) => highest(all, "lag") },
 };
 
 const charts = [...document.querySelectorAll("[data-chart]")].map((section) => {
-  const parts = { figure: element("b"), frame: element("div", "plot"), legend: element("div", "legend"), calm: note("") };
+  const parts = { figure: element("b"), caption: element("small", "number"), frame: element("div", "plot"), legend: element("div", "legend"), calm: note("") };
   const chart = { ...DEFINITIONS[section.dataset.chart], ...parts, marks: element("div"), tooltip: element("div", "tooltip") };
-  const heading = element("h2", "", chart.title, chart.figure, element("small", "", chart.hint ?? ""), element("small", "number", chart.totalName));
+  const heading = element("h2", "", chart.title, chart.figure, element("small", "", chart.hint ?? ""), chart.caption);
   chart.frame.append(chart.calm);
   section.append(heading, chart.frame, chart.legend);
   return chart;
@@ -173,7 +175,7 @@ function showTooltip({ tooltip, series, events, format }, plot) {
 /** Returns the entry of a series in the legend. The entry of a node selects the node, like its row in the table. */
 function legendEntry(series) {
   const entry = seriesLabel(series);
-  if (series.id) entry.dataset.node = series.id;
+  if (series.id) selectable(series.id, entry).dataset.node = series.id;
   if (series.total) entry.append(element("small", "", ` (${plural(Math.max(1, Math.round(series.total)), "request")})`));
   return entry;
 }
@@ -194,6 +196,8 @@ export function showCharts(samples, events) {
     show(chart.calm, chart.empty && !series.length ? `${chart.empty} since ${timeOfDay(samples[0].at_ms)}.` : "");
     show(chart.legend, ...series.map(legendEntry));
     show(chart.figure, chart.format(latest.length ? chart.total(latest) : null));
+    const peak = () => series.flatMap((it) => it.values).reduce((a, b) => (a == null || b > a ? b : a), null);
+    show(chart.caption, chart.hasPeak ? `now; peak ${chart.format(peak())}` : chart.totalName);
   }
 }
 

@@ -56,7 +56,8 @@ export function element(tag, className, ...children) {
 export const titled = (title, made) => Object.assign(made, { title });
 export const badge = (tone, text) => element("span", `badge ${tone}`, text);
 export const note = (text) => element("p", "empty", text);
-export const keyName = (key) => titled(key, element("code", "", key));
+/** The NameNode sends each name in its one spelling. A click selects the whole name. */
+export const keyName = (key) => element("code", "key", key);
 
 /** Returns an element that has these CSS properties. The content security policy forbids the attribute `style`. */
 export function styled(properties, made) {
@@ -76,6 +77,12 @@ export const shortId = (id) => (id.length <= 16 ? id : id.replace(/^([a-z][^.]*)
 
 export const nodeLabel = (id, text = shortId(id)) => titled(id, element("span", "node", swatch(colour(id)), text));
 
+/** Lets the keyboard select a node by this element. */
+export function selectable(id, made) {
+  made.dataset.selects = id;
+  return Object.assign(made, { tabIndex: 0, role: "button" });
+}
+
 /** Returns a table. A column is a heading, a class, and a function from an item to the contents of its cell. */
 export function table(items, columns, decorateRow = () => {}) {
   const rows = items.map((item) => {
@@ -88,11 +95,15 @@ export function table(items, columns, decorateRow = () => {}) {
   return element("table", "", element("tr", "", ...columns.map(([heading, style]) => element("th", style, heading))), ...rows);
 }
 
-/** Replaces the contents of an element, unless they are the same or text is selected inside it. `target` is the element or its id. */
+/** Replaces the contents of an element, unless they are the same or text is selected inside it. `target` is the element or its id.
+ * The focus stays on the node that has it. */
 export function show(target, ...children) {
   const [panel, selection] = [target instanceof Element ? target : document.getElementById(target), getSelection()];
   const next = panel.cloneNode();
   next.append(...children);
   const hasSelection = !selection.isCollapsed && panel.contains(selection.anchorNode) && panel.contains(selection.focusNode);
-  if (!hasSelection && !panel.isEqualNode(next)) panel.replaceChildren(...next.childNodes);
+  if (hasSelection || panel.isEqualNode(next)) return;
+  const focused = panel.contains(document.activeElement) && document.activeElement.dataset.selects;
+  panel.replaceChildren(...next.childNodes);
+  if (focused) panel.querySelector(`[data-selects="${CSS.escape(focused)}"]`)?.focus({ preventScroll: true });
 }

@@ -16,12 +16,10 @@ use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use crate::state::{NodeReport, SharedState};
+use crate::state::{NodeReport, SAMPLE_INTERVAL_MS, SharedState};
 
 /// Pause between two overviews.
 const OVERVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two samples of the charts.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two analyses of the cache.
 const ANALYSIS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the search for the leader may take, and the whole exchange with a DataNode.
@@ -89,7 +87,7 @@ impl Collector {
     /// Adds samples to the history, and never returns.
     pub(crate) async fn poll_datanodes(&self) {
         loop {
-            let next_sample = sleep(SAMPLE_INTERVAL);
+            let next_sample = sleep(Duration::from_millis(SAMPLE_INTERVAL_MS));
             let nodes = self.state.lock().nodes_to_poll();
             let mut queries =
                 stream::iter(nodes).map(|it| self.report(it)).buffer_unordered(QUERIES_MAX);
@@ -108,12 +106,7 @@ impl Collector {
         let activity = answer
             .inspect_err(|error| tracing::debug!(node = node.id, %error, "ACTIVITY failed"))
             .ok()?;
-        let report = NodeReport {
-            incarnation: node.incarnation,
-            at_boot_ms: clock::boot_millis(),
-            activity,
-        };
-        Some((node.id, report))
+        Some((node.id, NodeReport { at_boot_ms: clock::boot_millis(), activity }))
     }
 
     /// Keeps the analysis up to date while a browser shows the dashboard, and never returns.

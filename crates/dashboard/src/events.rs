@@ -1,6 +1,6 @@
 //! Derives joins, failovers and losses from two overviews.
 
-use annulet_cluster::coordinator::{NodeLoss, NodeRow, Overview};
+use annulet_cluster::coordinator::{NodeLoss, NodeRow, Overview, count, slots_with_verb};
 use annulet_cluster::message::MemberState;
 use serde::Serialize;
 
@@ -69,9 +69,10 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
         add(kind, format!("{} {text}", node.id));
     }
     match [before, now].map(|it| it.status.replication.unavailable_slots) {
-        [0, slots @ (1..)] => {
-            add(EventKind::Outage, format!("{slots} slots wait for a failed node"))
-        }
+        [0, slots @ (1..)] => add(
+            EventKind::Outage,
+            format!("{} for a failed node", slots_with_verb(slots, "waits", "wait")),
+        ),
         [(1..), 0] => {
             add(EventKind::Recovery, "no slot waits for a failed node any more".to_owned())
         }
@@ -82,22 +83,23 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
 
 fn death(loss: &NodeLoss, now_ms: u64) -> ClusterEvent {
     let kind = if loss.is_failover() { EventKind::Failover } else { EventKind::Loss };
+    let slots = count(loss.slots as u64, "slot");
     let mut text = match (loss.slots, loss.keys) {
         _ if loss.is_failover() => format!("{} died; no slot was lost", loss.node),
-        (slots, _) if loss.is_awaited => {
-            format!("{} is silent; {slots} of its slots start again empty", loss.node)
+        _ if loss.is_awaited => {
+            format!("{} is silent, and has lost {slots}", loss.node)
         }
         (0, _) => format!("{} died", loss.node),
-        (slots, Some(keys)) => {
-            format!("{} died with about {keys} keys in {slots} slots", loss.node)
+        (_, Some(keys)) => {
+            format!("{} died with about {} in {slots}", loss.node, count(keys, "key"))
         }
-        (slots, None) => format!("{} died with all keys in {slots} slots", loss.node),
+        (_, None) => format!("{} died with all keys in {slots}", loss.node),
     };
     if loss.is_failover() && loss.had_async_replicas {
         text += ", but its latest async writes may be lost";
     }
     if loss.stale_slots > 0 {
-        text += &format!("; {} slots went back to an older copy", loss.stale_slots);
+        text += &format!("; {} went back to an older copy", count(loss.stale_slots as u64, "slot"));
     }
     if !loss.databases.is_empty() {
         let numbers: Vec<_> = loss.databases.iter().map(u8::to_string).collect();

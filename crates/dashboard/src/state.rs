@@ -8,6 +8,7 @@ use annulet_cluster::access::ClusterAccess;
 use annulet_cluster::activity::Activity;
 use annulet_cluster::analysis::Analysis;
 use annulet_cluster::coordinator::{NodeRow, Overview};
+use annulet_net::clock;
 use serde::Serialize;
 use serde_json::json;
 
@@ -19,6 +20,10 @@ const EVENTS_MAX: usize = 100;
 const ROWS_MAX: usize = 8;
 /// How long the dashboard counts as watched after the request of a browser.
 const WATCHED_MS: u64 = 20_000;
+/// Time between two samples of the charts.
+pub(crate) const SAMPLE_INTERVAL_MS: u64 = 2000;
+/// A node that has started at most this long before the first sample is counted from its start.
+const EARLY_START_MS: u64 = 10_000;
 /// How long samples are kept.
 const HISTORY_MS_MAX: u64 = 15 * 60 * 1000;
 /// The largest size of all samples. It shortens the history from about 80 nodes on.
@@ -37,13 +42,14 @@ impl SharedState {
 }
 
 /// One answer of a DataNode.
+#[derive(Clone)]
 pub(crate) struct NodeReport {
-    pub(crate) incarnation: String,
     pub(crate) at_boot_ms: u64,
     pub(crate) activity: Activity,
 }
 
-/// The values of one node in the charts. Rates are per second, and missing for the first answer of a process.
+/// The values of one node in the charts. Rates are per second, and missing for the first answer of a process that is older
+/// than the history.
 #[derive(Serialize)]
 struct NodeSample {
     memory: u64,
@@ -71,12 +77,16 @@ pub(crate) struct DashboardState {
     overview: Option<Overview>,
     /// What the leader has last said about the passwords. It is set before the first overview.
     pub(crate) leader_access: Option<ClusterAccess>,
+    /// When `overview` has arrived, in milliseconds since boot.
+    overview_boot_ms: u64,
     /// Why `overview` is out of date.
     pub(crate) error: Option<String>,
     /// The newest first.
     events: VecDeque<ClusterEvent>,
     /// The answers for the latest sample, by node id.
     reports: BTreeMap<String, NodeReport>,
+    /// For each node, the answer up to which the samples have counted. It outlasts a gap, so that the errors of an outage are not lost.
+    counted: BTreeMap<String, NodeReport>,
     pub(crate) history: SampleHistory,
     /// The latest analysis of the cache; `None` while no browser is watching.
     pub(crate) analysis: Option<Analysis>,
@@ -108,6 +118,7 @@ impl DashboardState {
         }
         self.events.truncate(EVENTS_MAX);
         (self.overview, self.error) = (Some(overview), None);
+        self.overview_boot_ms = clock::boot_millis();
     }
 
     /// Adds a sample of the nodes that have answered. Without a current overview the charts get a gap.
@@ -122,40 +133,73 @@ impl DashboardState {
                 .keys
                 .retain(|key| owned.is_some_and(|it| it.contains(key.slot)));
         }
-        let sample = |node: &NodeRow| {
-            let now = reports.get(&node.id).filter(|_| self.error.is_none())?;
-            let before = self.reports.get(&node.id).filter(|it| it.incarnation == now.incarnation);
-            let rate = |counter: fn(&Activity) -> u64| {
-                let count = counter(&now.activity).checked_sub(counter(&before?.activity))?;
-                Some(
-                    count
-                        .saturating_mul(1000)
-                        .div_ceil((now.at_boot_ms - before?.at_boot_ms).max(1)),
-                )
-            };
-            let latency = |percent| percentile_between(&before?.activity, &now.activity, percent);
-            let rates =
-                |counts| before.map(|it| rates_between(it, now, counts)).unwrap_or_default();
-            let sample = NodeSample {
-                memory: node.load.memory_bytes,
-                lag: node.load.replication_lag_bytes,
-                requests: rate(|it| it.commands),
-                client_requests: rate(|it| it.client_commands),
-                hits: rate(|it| it.hits),
-                misses: rate(|it| it.misses),
-                evictions: rate(|it| it.evictions),
-                cpu_ms: rate(|it| it.cpu_ms),
-                p50_nanos: latency(50),
-                p99_nanos: latency(99),
-                max_nanos: latency(100),
-                slow: rates(|it| &it.slow_requests),
-                errors: rates(|it| &it.errors),
-            };
-            Some((node.id.clone(), sample))
-        };
-        let nodes: BTreeMap<_, _> = self.nodes().iter().filter_map(sample).collect();
-        self.history.push(now_ms, json!({ "at_ms": now_ms, "nodes": nodes }).to_string());
         self.reports = reports;
+        let mut nodes = BTreeMap::new();
+        if self.error.is_none() {
+            self.count_new_processes_from_start(now_ms);
+            let sample = |node: &NodeRow| Some((node.id.clone(), self.sample(node, now_ms)?));
+            nodes.extend(self.nodes().iter().filter_map(sample));
+            self.counted.extend(self.reports.clone());
+        }
+        self.history.push(now_ms, json!({ "at_ms": now_ms, "nodes": nodes }).to_string());
+    }
+
+    /// Gives each node that has just started an earlier answer with counts of 0, so that its first requests are in the charts.
+    fn count_new_processes_from_start(&mut self, now_ms: u64) {
+        let history_ms = self.history.0.front().map_or(0, |(at_ms, _)| now_ms.abs_diff(*at_ms));
+        let latest_ms = self.reports.values().map(|it| it.at_boot_ms).max().unwrap_or(0);
+        self.counted.retain(|id, counted| match self.reports.get(id) {
+            Some(now) => now.activity.process == counted.activity.process,
+            None => latest_ms < counted.at_boot_ms + HISTORY_MS_MAX,
+        });
+        for (id, NodeReport { at_boot_ms, activity }) in &self.reports {
+            if activity.uptime_ms <= history_ms + EARLY_START_MS {
+                let at_boot_ms = at_boot_ms.saturating_sub(activity.uptime_ms);
+                let start = NodeReport { at_boot_ms, activity: Activity::default() };
+                self.counted.entry(id.clone()).or_insert(start);
+            }
+        }
+    }
+
+    /// Returns the values of a node in the sample at `now_ms`; `None` if the node has not answered.
+    fn sample(&self, node: &NodeRow, now_ms: u64) -> Option<NodeSample> {
+        let now = &self.reports.get(&node.id)?.activity;
+        let before = self.counted.get(&node.id).map(|it| &it.activity);
+        let rate = |counter| self.rate(&node.id, counter);
+        let latency = |percent| percentile_between(before?, now, percent);
+        // The page multiplies these rates by the time between the samples, which has to give the exact counts.
+        let previous = self.history.0.back();
+        let interval_ms = previous.map_or(SAMPLE_INTERVAL_MS, |(at_ms, _)| now_ms.abs_diff(*at_ms));
+        let rates = |counts: fn(&Activity) -> &BTreeMap<String, u64>| {
+            before.map(|it| rates_between(counts(it), counts(now), interval_ms)).unwrap_or_default()
+        };
+        // The nodes of one process share its threads. The 1 divides the CPU time evenly while they are idle.
+        let work = |id: &String| self.rate(id, |it| it.work_micros).unwrap_or(0) + 1;
+        let in_process = self.reports.iter().filter(|(_, it)| it.activity.process == now.process);
+        let process_work: u64 = in_process.map(|(id, _)| work(id)).sum();
+        Some(NodeSample {
+            memory: node.load.memory_bytes,
+            lag: node.load.replication_lag_bytes,
+            requests: rate(|it| it.commands),
+            client_requests: rate(|it| it.client_commands),
+            hits: rate(|it| it.hits),
+            misses: rate(|it| it.misses),
+            evictions: rate(|it| it.evictions),
+            cpu_ms: rate(|it| it.cpu_ms).map(|it| it.saturating_mul(work(&node.id)) / process_work),
+            p50_nanos: latency(50),
+            p99_nanos: latency(99),
+            max_nanos: latency(100),
+            slow: rates(|it| &it.slow_requests),
+            errors: rates(|it| &it.errors),
+        })
+    }
+
+    /// Returns by how much per second a counter of a node has risen since it was last counted.
+    fn rate(&self, id: &str, counter: fn(&Activity) -> u64) -> Option<u64> {
+        let before = self.counted.get(id)?;
+        let now = self.reports.get(id)?;
+        let count = counter(&now.activity).checked_sub(counter(&before.activity))?;
+        Some(count.saturating_mul(1000).div_ceil((now.at_boot_ms - before.at_boot_ms).max(1)))
     }
 
     /// Returns whether a browser has shown the dashboard recently.
@@ -174,12 +218,13 @@ impl DashboardState {
         let document = json!({
             "analysis": self.analysis,
             "overview": self.overview,
+            "overview_age_ms": boot_ms.saturating_sub(self.overview_boot_ms),
             "error": self.error,
             "events": self.events,
             "hot_slots": self.top(|it| &it.hot_slots, |it| it.commands_per_second),
             "largest_keys": self.top(|it| &it.largest_keys.keys, |it| it.bytes),
             "scan_age_ms": scan_age_ms,
-            "slow_commands": self.top(|it| &it.slow_commands, |it| it.at_seconds),
+            "slow_commands": self.top(|it| &it.slow_commands, |it| it.micros),
         });
         document.to_string()
     }
@@ -196,20 +241,20 @@ impl DashboardState {
     }
 }
 
-/// Returns by how much per second the counts have risen between two reports. Only the [`ROWS_MAX`] highest rates are returned.
+/// Returns by how much per second the counts have risen in `interval_ms`. Only the [`ROWS_MAX`] highest rates are returned.
 fn rates_between(
-    before: &NodeReport,
-    now: &NodeReport,
-    counts: fn(&Activity) -> &BTreeMap<String, u64>,
+    before: &BTreeMap<String, u64>,
+    now: &BTreeMap<String, u64>,
+    interval_ms: u64,
 ) -> BTreeMap<String, f32> {
     let added = |(name, count): (&String, &u64)| {
-        let earlier = counts(&before.activity).get(name).copied().unwrap_or(0);
+        let earlier = before.get(name).copied().unwrap_or(0);
         // A lower count was reset in between.
         (count.checked_sub(earlier).unwrap_or(*count), name.clone())
     };
-    let mut all: Vec<_> = counts(&now.activity).iter().map(added).filter(|it| it.0 > 0).collect();
+    let mut all: Vec<_> = now.iter().map(added).filter(|it| it.0 > 0).collect();
     all.sort_by_key(|(count, _)| Reverse(*count));
-    let seconds = (now.at_boot_ms - before.at_boot_ms).max(1) as f32 / 1000.0;
+    let seconds = interval_ms.max(1) as f32 / 1000.0;
     all.into_iter().take(ROWS_MAX).map(|(count, name)| (name, count as f32 / seconds)).collect()
 }
 

@@ -6,11 +6,11 @@ use annulet_cluster::coordinator::Overview;
 use annulet_net::secret::Secret;
 use axum::http::Request;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::events::EventKind;
-use crate::state::{DashboardState, HISTORY_BYTES_MAX, PAGE_BYTES_MAX, SampleHistory};
+use crate::state::{DashboardState, HISTORY_BYTES_MAX, NodeReport, PAGE_BYTES_MAX, SampleHistory};
 use crate::throttle::{ADDRESSES_MAX, BURST_MAX, PasswordThrottle, REFILL_MS};
 
 const SECRET: &str = "the secret of this cluster";
@@ -167,15 +167,65 @@ fn overview(generation: u64, lost_slots: &[usize]) -> Overview {
     overview
 }
 
-#[test]
-fn an_open_dashboard_asks_for_no_key_names_while_the_leader_is_silent() {
-    let node = json!({
-        "id": "a", "state": "active", "slots": 1, "keys": 0, "memory_bytes": 0, "connections": 0, "connected": true, "weight": 1,
-        "pid": 1, "incarnation": "00", "client": "", "cluster": "", "peer": "", "drain": "",
-    });
-    let nodes = vec![serde_json::from_value(node).expect("valid")];
+/// Returns the state of a dashboard that knows nodes with these ids.
+fn state_with(ids: &[&str]) -> DashboardState {
+    let node = |id| {
+        json!({
+            "id": id, "state": "active", "slots": 1, "keys": 0, "memory_bytes": 0, "connections": 0, "connected": true, "weight": 1,
+            "pid": 1, "incarnation": "00", "client": "", "cluster": "", "peer": "", "drain": "",
+        })
+    };
+    let nodes = ids.iter().map(|id| serde_json::from_value(node(id)).expect("valid")).collect();
     let mut state = DashboardState::default();
     state.set_overview(Overview { nodes, ..overview(1, &[]) }, 0);
+    state
+}
+
+/// Adds the sample at `now_ms` with these answers, and returns its nodes.
+fn sample(state: &mut DashboardState, now_ms: u64, answers: &[(&str, Activity)]) -> Value {
+    let report = |(id, activity): &(&str, Activity)| {
+        ((*id).to_owned(), NodeReport { at_boot_ms: now_ms, activity: activity.clone() })
+    };
+    state.add_sample(answers.iter().map(report).collect(), now_ms);
+    let page: Value = serde_json::from_str(&state.history.page_json(now_ms - 1)).expect("JSON");
+    page[0]["nodes"].clone()
+}
+
+#[test]
+fn errors_count_from_the_start_of_a_new_node_and_across_a_missed_answer() {
+    let mut state = state_with(&["new", "old"]);
+    let answer = |uptime_ms, errors| Activity {
+        uptime_ms,
+        errors: [("ERR".to_owned(), errors)].into(),
+        ..Activity::default()
+    };
+    let nodes =
+        sample(&mut state, 100_000, &[("new", answer(900, 500)), ("old", answer(90_000, 7))]);
+    assert_eq!(nodes["new"]["errors"]["ERR"], 250.0);
+    assert_eq!(nodes["old"]["errors"], Value::Null);
+    sample(&mut state, 102_000, &[]);
+    let nodes = sample(&mut state, 104_000, &[("new", answer(4900, 520))]);
+    assert_eq!(nodes["new"]["errors"]["ERR"], 10.0);
+}
+
+#[test]
+fn the_nodes_of_one_process_divide_its_cpu_time_by_their_work() {
+    let ids = ["busy", "idle", "alone"];
+    let answer = |process, work_micros| Activity {
+        uptime_ms: 1000,
+        cpu_ms: 900,
+        process,
+        work_micros,
+        ..Activity::default()
+    };
+    let answers = [("busy", answer(1, 500_000)), ("idle", answer(1, 0)), ("alone", answer(2, 0))];
+    let nodes = sample(&mut state_with(&ids), 100_000, &answers);
+    assert_eq!(ids.map(|id| nodes[id]["cpu_ms"].as_u64()), [899, 0, 900].map(Some));
+}
+
+#[test]
+fn an_open_dashboard_asks_for_no_key_names_while_the_leader_is_silent() {
+    let mut state = state_with(&["a"]);
     assert_eq!(state.nodes_to_poll().len(), 1);
     state.error = Some("no leader is known".to_owned());
     assert!(state.nodes_to_poll().is_empty());

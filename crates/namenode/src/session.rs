@@ -3,6 +3,7 @@
 mod authentication;
 mod mode_switch;
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -445,7 +446,10 @@ impl Session {
     }
 
     /// Opens a control link for a node that has proved its identity.
-    fn register(&mut self, registration: Box<Registration>) -> SessionAction {
+    fn register(&mut self, mut registration: Box<Registration>) -> SessionAction {
+        let canonical = |it: SocketAddr| (it.ip().to_canonical(), it.port());
+        let caller = self.caller.parse().ok().map(canonical);
+        registration.proxied_address.take_if(|it| Some(canonical(*it)) == caller);
         let NodeRef { id, inc } = &registration.node;
         let identity = secret::node_identity(registration.cluster_id.as_deref(), id, inc);
         match self.handshake.admit(&identity) {

@@ -20,9 +20,9 @@ pub use self::redb::RedbStore;
 use crate::RemoteError;
 
 /// Version of the stored state, in every kind of store.
-const FORMAT: u32 = 13;
+const FORMAT: u32 = 14;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
-const _: () = assert!(FORMAT == 13 && annulet_cluster::message::PROTOCOL_VERSION == 31);
+const _: () = assert!(FORMAT == 14 && annulet_cluster::message::PROTOCOL_VERSION == 32);
 /// The formats that this release opens. Later formats have only added fields with defaults, and the first write stores [`FORMAT`].
 const READABLE_FORMATS: std::ops::RangeInclusive<u64> = 8..=FORMAT as u64;
 

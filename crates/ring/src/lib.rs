@@ -8,6 +8,7 @@
 mod database;
 mod epoch;
 mod key_group;
+mod key_name;
 mod name;
 mod node;
 mod plan;
@@ -21,6 +22,7 @@ mod text;
 pub use database::{DATABASES, ParseDatabasesError, ShardedDatabases};
 pub use epoch::{Epoch, Generation};
 pub use key_group::{GROUP_PATTERNS_MAX, InvalidPattern, KeyGroup, KeyPattern, PATTERN_BYTES_MAX};
+pub use key_name::{SHOWN_BYTES_MAX, printable};
 pub use name::{InvalidName, is_name, parse_name};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, SlotMigration, balance, balance_except, migrations, without_crashed};

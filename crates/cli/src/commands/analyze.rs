@@ -79,7 +79,7 @@ fn render(analysis: &Analysis, style: Style) -> String {
 
     let table = Table::of(&analysis.prefixes)
         .right("DB", |row| row.db.map(|db| db.to_string()).unwrap_or_default())
-        .left("PREFIX", |row| row.prefix.as_deref().unwrap_or("(other keys)"))
+        .left("PREFIX", |row| row.prefix.as_deref().unwrap_or("all other keys"))
         .right("KEYS", |row| row.keys)
         .right("MEMORY", |row| size(row.memory_bytes))
         .right("SHARE", |row| share(Some(row.memory_share)))

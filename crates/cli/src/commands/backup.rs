@@ -1,7 +1,8 @@
 //! `annulet backup`: writes the databases to one RDB file, with DUMPSLOT.
 //!
 //! One transaction begins the dumps of all slots, so the sharded databases are saved as they were at one moment. If one of those dumps
-//! fails, all begin again. Each unsharded database has one dump, and its own moment.
+//! fails, all begin again. Each unsharded database has one dump, and its own moment. A key that MOVE carries between two moments would
+//! be saved twice or not at all, so the whole backup then begins again.
 
 use std::collections::{HashSet, VecDeque};
 use std::io::{self, BufReader, BufWriter, Seek, SeekFrom, Write};
@@ -10,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use annulet_client::{ServerError, Value};
-use annulet_commands::{RdbDialect, RdbEncoder, printable, read_libraries};
+use annulet_commands::{RdbDialect, RdbEncoder, read_libraries};
 use annulet_net::clock;
-use annulet_ring::Slot;
+use annulet_ring::{Slot, printable};
 use annulet_store::{Db, DumpDecoder, DumpedEntry};
 use tempfile::NamedTempFile;
 
@@ -21,7 +22,7 @@ use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::all_slots::Words;
 use crate::transfer::args::{BackupArgs, ServerKind};
 use crate::transfer::databases;
-use crate::transfer::loss::ResetEpochSum;
+use crate::transfer::loss::{ResetEpochSum, unsharded_moves};
 use crate::transfer::target::{MODE_CHANGED, Target};
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, info_field};
 
@@ -29,6 +30,8 @@ use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, in
 const PIPELINE_SLOTS: usize = 32;
 /// How often the dumps may fail while the topology stays the same.
 const ATTEMPTS_MAX: u32 = 8;
+/// How often all dumps are made while MOVE interferes.
+const MOVE_ATTEMPTS_MAX: u32 = 3;
 /// The pause before the second attempt, in milliseconds. It doubles with each further one.
 const FIRST_PAUSE_MS: u64 = 250;
 const PAUSE_MS_MAX: u64 = 2500;
@@ -211,10 +214,27 @@ impl BackupFile {
         let unsharded = unsharded.into_iter().map(|db| (db, vec![b"any".to_vec()]));
         // The sharded databases come last. A younger backup of the same databases would otherwise meet this one in the slot of each
         // unsharded database, and would repeat its transaction on all slots each time.
-        for (db, keys) in unsharded.chain(sharded) {
-            self.write_dumps(target, db, &keys, &mut progress).await?;
+        let dumps = Vec::from_iter(unsharded.chain(sharded));
+        let checkpoint = self.written;
+        for _ in 0..MOVE_ATTEMPTS_MAX {
+            let moves = if dumps.len() > 1 { Some(unsharded_moves(target).await?) } else { None };
+            for (db, keys) in &dumps {
+                self.write_dumps(target, *db, keys, &mut progress).await?;
+            }
+            if moves.is_none() || moves == Some(unsharded_moves(target).await?) {
+                return Ok(());
+            }
+            progress.reporter.print("MOVE has carried a key between two databases");
+            self.go_back_to(checkpoint)?;
         }
-        Ok(())
+        Err(CliError::Failed("the backup could lack the keys that MOVE carries into or out of an unsharded database; pause those clients, or shard these databases".to_owned()))
+    }
+
+    /// Takes everything after a checkpoint out of the file.
+    fn go_back_to(&mut self, checkpoint: WriteCheckpoint) -> CliResult {
+        self.written = checkpoint;
+        let position = self.output.seek(SeekFrom::Start(checkpoint.bytes));
+        position.map(drop).map_err(|error| cannot_write(&self.path, &error))
     }
 
     /// Writes the slots of `keys` as they are at one moment. An attempt that fails is taken out of the file.
@@ -264,9 +284,7 @@ impl BackupFile {
                 ));
             }
             progress.reporter.print(&format!("Beginning again: {}", error.message));
-            self.written = checkpoint;
-            let position = self.output.seek(SeekFrom::Start(checkpoint.bytes));
-            position.map_err(|error| cannot_write(&self.path, &error))?;
+            self.go_back_to(checkpoint)?;
         }
     }
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_client::Connection;
-use annulet_commands::{find, is_module_command, printable, unsupported_reason};
+use annulet_commands::{find, is_module_command, unsupported_reason};
+use annulet_ring::printable;
 
 use crate::error::CliResult;
 use crate::output::{self, count};

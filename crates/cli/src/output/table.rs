@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use unicode_width::UnicodeWidthStr;
+
 use super::style::{Colour, Style};
 
 /// The alignment of a column.
@@ -25,7 +27,7 @@ impl Cell {
     }
 
     fn width(&self) -> usize {
-        self.text.chars().count()
+        self.text.width()
     }
 
     /// Returns the text for a column of `width`: escape sequences do not count.
@@ -108,6 +110,12 @@ mod tests {
              a            5461  active\n\
              Grüße:7001      0\n"
         );
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns() {
+        let table = Table::of(["商品", "user"]).left("KEY", |it| it).right("N", |_| 1);
+        assert_eq!(table.render(Style::PLAIN), "KEY   N\n商品  1\nuser  1\n");
     }
 
     #[test]

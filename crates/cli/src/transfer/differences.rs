@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_client::{Connection, Value};
-use annulet_commands::{CommandTable, EventClasses, User, Users, printable};
+use annulet_commands::{CommandTable, EventClasses, User, Users};
 use annulet_datanode::Config;
 use annulet_net::settings::SettingsTable;
+use annulet_ring::printable;
 
 use super::source::{SOURCE_TIMEOUT, Source};
 use super::target::Target;

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use annulet_commands::{
     FunctionChange, FunctionLibraries, OwnedArgs, ReplacePolicy, load_libraries, load_library,
-    printable, resolve,
+    resolve,
 };
 use annulet_net::clock::thread_cpu_micros;
+use annulet_ring::printable;
 
 use super::target::Target;
 use crate::error::{CliError, CliResult};

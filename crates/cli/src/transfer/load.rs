@@ -7,10 +7,10 @@ use std::io::{BufReader, Seek};
 use std::mem::take;
 
 use annulet_commands::{
-    CommandArgs, RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable,
+    CommandArgs, RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids,
 };
 use annulet_net::clock;
-use annulet_ring::Slot;
+use annulet_ring::{Slot, printable};
 use tokio::sync::mpsc;
 
 use super::args::LoadArgs;

@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
-use annulet_commands::printable;
 use annulet_net::Stream;
 use annulet_net::tls::{TlsContext, TlsOptions};
 use annulet_net::url::RedisUrl;
+use annulet_ring::printable;
 
 use super::target::CONNECT_TIMEOUT;
 use super::{info_field, info_fields};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
-use annulet_commands::{CommandArgs, Flags, Spec, find, printable};
+use annulet_commands::{CommandArgs, Flags, Spec, find};
 use annulet_net::tls::RESP_REFUSAL;
-use annulet_ring::ShardedDatabases;
+use annulet_ring::{ShardedDatabases, printable};
 use annulet_store::DATABASES;
 
 use super::args::NodeArgs;

@@ -153,7 +153,8 @@ pub fn group_by_prefix(samples: &[KeySample]) -> Vec<(PrefixName, PrefixCounts)>
                 samples.into_iter().partition(|(_, rest)| rest.is_empty());
             groups.extend(split(&prefix, longer, &whole));
             if !ended.is_empty() {
-                rows.entry(Some((db, prefix))).or_default().add(&PrefixCounts::of(&ended));
+                let name = (prefix != "*").then_some((db, prefix));
+                rows.entry(name).or_default().add(&PrefixCounts::of(&ended));
             }
         }
     }
@@ -314,7 +315,7 @@ pub(super) mod tests {
     #[test]
     fn personal_data_is_not_shown() {
         let keys = ["cart:alice", "inbox:bob.smith@example.com:#", "{user:~}:name", "id:%-#-~"];
-        assert_eq!(prefixes(&keys), ["*", "id:*", "inbox:*", "{user:*}:name"]);
+        assert_eq!(prefixes(&keys), ["id:*", "inbox:*", "{user:*}:name"]);
     }
 
     #[test]
@@ -337,6 +338,12 @@ pub(super) mod tests {
     fn short_words_with_digits_and_other_alphabets_are_shown() {
         let keys = ["i18n:#", "oauth2:token:%", "s3:meta:#", "user#", "商品:#"];
         assert_eq!(prefixes(&keys), ["i18n:*", "oauth2:token:*", "s3:meta:*", "user*", "商品:*"]);
+    }
+
+    #[test]
+    fn keys_without_a_common_prefix_are_other_keys() {
+        let rows = group_by_prefix(&[stored("alice", 9), stored("bob", 9)]);
+        assert!(matches!(rows[..], [(None, PrefixCounts { keys: 2.0, .. })]), "{rows:?}");
     }
 
     #[test]

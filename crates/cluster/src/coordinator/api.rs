@@ -8,6 +8,7 @@ mod fault_tolerance;
 mod options;
 mod rebalance;
 mod status;
+mod text;
 
 pub use self::admin_error::*;
 pub use self::backups::*;
@@ -17,3 +18,4 @@ pub use self::fault_tolerance::*;
 pub use self::options::*;
 pub use self::rebalance::*;
 pub use self::status::*;
+pub use self::text::*;

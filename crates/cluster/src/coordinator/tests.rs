@@ -246,6 +246,7 @@ impl TestCluster {
             release: "test".to_owned(),
             namenodes: String::new(),
             local_ip: String::new(),
+            proxied_address: None,
             hash_seed: known.then_some(self.stored.hash_seed),
             epoch_max: process.view.epoch_max(),
             generation_max: process.view.generation(),

@@ -27,7 +27,7 @@ pub struct Traffic {
 /// A key with many commands.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HotKey {
-    /// The key in printable ASCII, with other bytes escaped. A long key is cut, and then ends with `...`.
+    /// The key, as [`printable`](annulet_ring::printable) spells it.
     pub key: String,
     /// The number that SELECT takes.
     pub db: u8,

@@ -3,10 +3,13 @@
 use serde::Deserialize;
 
 /// Version of the control messages and of the frames between DataNodes. All processes of a cluster speak the same one.
-pub const PROTOCOL_VERSION: u32 = 31;
+pub const PROTOCOL_VERSION: u32 = 32;
 
 /// The release of this program.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// What an operator has to do if two processes speak different versions.
+pub const UPGRADE_STEPS: &str = "stop all processes of the cluster, and start them all with the newer release, as \"Upgrade steps\" in its changelog says";
 
 /// The fields that REGISTER has in every version of the protocol.
 #[derive(Deserialize)]
@@ -18,12 +21,11 @@ struct NodeVersion {
 /// The error for a node that speaks another version of the protocol than the NameNode.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "incompatible release: the node runs {release} with protocol {protocol}, and the NameNode {RELEASE} with protocol {PROTOCOL_VERSION}; {advice}"
+    "incompatible release: the node runs {release} with protocol {protocol}, and the NameNode {RELEASE} with protocol {PROTOCOL_VERSION}; {UPGRADE_STEPS}"
 )]
 pub struct IncompatibleRelease {
     release: String,
     protocol: u32,
-    advice: &'static str,
 }
 
 /// Checks the protocol version in the body of a REGISTER. The rest of the body is not read, since another version may give it any shape.
@@ -34,12 +36,10 @@ pub fn check_protocol(registration: &[u8]) -> Result<(), IncompatibleRelease> {
     let Ok(NodeVersion { protocol, release }) = serde_json::from_slice(registration) else {
         return Ok(());
     };
-    let advice = match protocol.cmp(&PROTOCOL_VERSION) {
-        std::cmp::Ordering::Equal => return Ok(()),
-        std::cmp::Ordering::Less => "upgrade the node",
-        std::cmp::Ordering::Greater => "upgrade the NameNodes too",
-    };
+    if protocol == PROTOCOL_VERSION {
+        return Ok(());
+    }
     // The caller may not have authenticated, and this text is logged.
     let release = release.chars().filter(char::is_ascii_graphic).take(32).collect();
-    Err(IncompatibleRelease { release, protocol, advice })
+    Err(IncompatibleRelease { release, protocol })
 }

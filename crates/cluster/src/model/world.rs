@@ -197,6 +197,7 @@ impl ModelCluster {
             release: String::new(),
             namenodes: String::new(),
             local_ip: String::new(),
+            proxied_address: None,
             hash_seed: None,
             epoch_max: Epoch::default(),
             generation_max: Generation::default(),

@@ -24,7 +24,7 @@ use std::ops::Range;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub use file_read::{RdbError, RdbKey, RdbReader, RdbRecord, has_idempotent_ids, printable};
+pub use file_read::{RdbError, RdbKey, RdbReader, RdbRecord, has_idempotent_ids};
 pub use file_write::{RdbDialect, RdbEncodeError, RdbEncoder};
 pub use libraries::read_libraries;
 pub(crate) use libraries::write_libraries;

@@ -326,6 +326,7 @@ impl<'n> Invocation<'n> {
         began_nanos: u64,
     ) {
         let stats = &self.node.stats;
+        crate::state::stats::add(&stats.execution_nanos, self.report.timing.nanos);
         let mut keys = call.keys();
         // The microseconds of the clock serve as a random number.
         let key = keys.nth((began_nanos >> 10) as usize % keys.len().max(1));

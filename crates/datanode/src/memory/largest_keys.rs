@@ -4,7 +4,7 @@
 
 use annulet_cluster::activity::{LargeKey, LargestKeys};
 use annulet_net::clock;
-use annulet_ring::Slot;
+use annulet_ring::{Slot, printable};
 use annulet_store::{Db, UnixMillis};
 
 use super::Memory;
@@ -12,8 +12,6 @@ use crate::state::stats;
 
 /// The number of keys that are reported.
 const KEYS_MAX: usize = 8;
-/// The bytes of a key that are reported.
-const KEY_BYTES_MAX: usize = 64;
 /// How long the scan runs in each round of the housekeeping. That is 5 % of the time.
 const STEP_NANOS_MAX: u64 = 5_000_000;
 /// The shortest time from the start of one scan to the start of the next.
@@ -90,7 +88,7 @@ impl KeyScan {
                 if bytes > self.bytes_to_exceed() {
                     let value_type = entry.value().type_of().name().to_owned();
                     self.insert(LargeKey {
-                        key: shorten(key),
+                        key: printable(key),
                         db: db.number(),
                         slot,
                         value_type,
@@ -114,11 +112,6 @@ impl KeyScan {
         self.keys.insert(rank, key);
         self.keys.truncate(KEYS_MAX);
     }
-}
-
-fn shorten(key: &[u8]) -> String {
-    let (shown, rest) = key.split_at(key.len().min(KEY_BYTES_MAX));
-    format!("{}{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }
 
 #[cfg(test)]

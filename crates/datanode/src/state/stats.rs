@@ -74,6 +74,8 @@ pub(crate) struct Stats {
     /// The bytes that were sent and received on the connections which this node has opened to nodes in other zones.
     pub(crate) cross_zone_bytes: Arc<AtomicU64>,
     pub(crate) slot_loads: SlotLoads,
+    /// The time that commands have run on this node, extrapolated from the timed ones.
+    pub(crate) execution_nanos: AtomicU64,
     /// The result of the last complete window of `slot_loads`, for heartbeats.
     pub(crate) workload: Mutex<Workload>,
     /// The served slots that are far larger than the others, for heartbeats.
@@ -229,6 +231,11 @@ impl Stats {
         if self.hot_slots.is_sampling(now_nanos) {
             self.hot_slots.add(slot, key, calls);
         }
+    }
+
+    /// Returns an estimate of the time that this node has spent on commands, including their requests and replies.
+    pub(crate) fn work_micros(&self) -> u64 {
+        (get(&self.execution_nanos) + self.commands() * slot_loads::REQUEST_NANOS) / 1000
     }
 
     /// Counts a read that the near cache has answered on this worker, with the hits and misses of its key.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::{
     Config, DiskReport, PROTOCOL_VERSION, RELEASE, Refusal, Registration, SlotsAtEpoch, ToNameNode,
-    ToNode,
+    ToNode, UPGRADE_STEPS,
 };
 use annulet_cluster::view::ViewUpdateError;
 use annulet_disk::ClusterIdentity;
@@ -208,7 +208,7 @@ impl ControlLink<'_> {
             return Err(DisconnectReason::Refused(reason));
         }
         let address = stream.tcp().peer_addr().ok();
-        let local_ip = tcp::routable_host(stream.tcp().local_addr()).unwrap_or_default();
+        let source = stream.tcp().local_addr().map_err(broken)?;
         // The address behind a single name may change. In a list, another address may be that of an unrelated NameNode.
         let has_single_name = leader::split(&self.node.settings.initial.namenode).count() == 1;
         let is_reconnect =
@@ -228,7 +228,7 @@ impl ControlLink<'_> {
             ended => ended,
         })?;
         let sent_ms = clock::boot_millis();
-        send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect, local_ip)))
+        send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect, source)))
             .await?;
         let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
         match welcome.map_err(|_| broken("it does not answer the registration"))?? {
@@ -276,6 +276,10 @@ impl ControlLink<'_> {
                 if *self.node.network.control_link.borrow() != ControlLinkState::New =>
             {
                 DisconnectReason::Diverged(reason)
+            }
+            // A NameNode of an earlier release does not name the steps.
+            Refusal::OtherProtocol if !reason.contains(UPGRADE_STEPS) => {
+                DisconnectReason::Refused(format!("{reason}: {UPGRADE_STEPS}"))
             }
             Refusal::OtherCluster
             | Refusal::OtherProtocol
@@ -331,7 +335,7 @@ impl ControlLink<'_> {
         &self,
         disk: Option<DiskReport>,
         is_reconnect: bool,
-        local_ip: String,
+        source: SocketAddr,
     ) -> Registration {
         let node = self.node;
         let view = self.node.durability.latest_known_view(&self.node.topology);
@@ -350,7 +354,8 @@ impl ControlLink<'_> {
             unix_ms: Some(clock::unix_millis()),
             release: RELEASE.to_owned(),
             namenodes: self.node.settings.initial.namenode.clone(),
-            local_ip,
+            local_ip: tcp::routable_host(Ok(source)).unwrap_or_default(),
+            proxied_address: Some(source),
             hash_seed: node.topology.hash_seed(),
             epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),

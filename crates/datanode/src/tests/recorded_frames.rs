@@ -1,4 +1,4 @@
-//! Compares frames with those of the present protocol version, which are recorded in `protocol-31.txt`.
+//! Compares frames with those of the present protocol version, which are recorded in `protocol-32.txt`.
 //!
 //! A test encodes a frame, passes it to [`assert_recorded`], and decodes it. That shows that all releases of this version understand each other.
 //! The recorded bytes change only with the version; the names of Rust fields and variants in a line may follow a renaming.
@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use crate::peer::wire::parse_request;
 
 /// Each line has a name, a colon, a space, and the escaped bytes.
-const RECORDING: &str = include_str!("protocol-31.txt");
+const RECORDING: &str = include_str!("protocol-32.txt");
 
 /// Panics unless `bytes` are those that were recorded under this name.
 #[track_caller]

@@ -303,6 +303,7 @@ impl Link {
             release: "fake".to_owned(),
             namenodes: String::new(),
             local_ip: String::new(),
+            proxied_address: None,
             hash_seed: None,
             epoch_max: view.epoch_max(),
             generation_max: view.generation(),

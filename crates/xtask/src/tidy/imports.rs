@@ -100,7 +100,7 @@ const ADDRESS_TYPES: [&str; 6] =
 /// Checks the dependency tables of `crates/<name>/Cargo.toml`.
 pub(crate) fn check_manifest(file: &File, findings: &mut Vec<Finding>) {
     let Some(rules) = rules_of(file) else {
-        let message = "this crate is in no row of the import rules; a new crate needs a decision record \
+        let message = "this crate is in no row of the import rules; a new crate needs a reason in docs/architecture.md \
                     and a row in crates/xtask/src/tidy/imports.rs";
         findings.push(Finding { path: file.path.clone(), line: 1, message: message.to_owned() });
         return;

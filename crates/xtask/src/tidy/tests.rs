@@ -97,7 +97,12 @@ fn dashmap_and_redis_protocol_stay_in_their_crates() {
 
 #[test]
 fn a_crate_without_import_rules_is_refused() {
-    refused("crates/attic/Cargo.toml", &manifest("[package]\n"), 1, "decision record");
+    refused(
+        "crates/attic/Cargo.toml",
+        &manifest("[package]\n"),
+        1,
+        "reason in docs/architecture.md",
+    );
 }
 
 #[test]

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use annulet_client::{ServerError, Value};
-use annulet_commands::{
-    CommandArgs, RdbDialect, RdbEncodeError, RestorePlan, SUSPENDED_DEADLINES, printable,
-};
+use annulet_commands::{CommandArgs, RdbDialect, RdbEncodeError, RestorePlan, SUSPENDED_DEADLINES};
+use annulet_ring::printable;
 
 use super::link::{ExportError, ExportResult, Link};
 use crate::output::size;

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::NameNodeLocation;
 
+use super::describe_age;
+
 /// The last backup is too old after this many intervals.
 const OVERDUE_INTERVALS: u64 = 2;
 
@@ -77,15 +79,6 @@ impl BackupReport {
             None => "no running machine has a backup yet".to_owned(),
         });
         overdue.into_iter().chain(self.failure.clone())
-    }
-}
-
-/// Returns an age in whole seconds, minutes or hours, such as `5 min`.
-pub fn describe_age(seconds: u64) -> String {
-    match seconds {
-        ..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        _ => format!("{} h", seconds / 3600),
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use annulet_ring::NodeId;
 
+use crate::coordinator::api::count;
 use crate::coordinator::state::{BootstrapState, Cluster, Leader};
 use crate::message::MemberState;
 
@@ -22,8 +23,7 @@ pub(super) fn finish_bootstrap(cluster: &mut Cluster, now_ms: u64, is_tick: bool
         return;
     }
     cluster.bootstrap = BootstrapState::Done;
-    let plural = if nodes == 1 { "" } else { "s" };
-    cluster.log_info(format!("the cluster is formed by {nodes} node{plural}"));
+    cluster.log_info(format!("the cluster is formed by {}", count(nodes as u64, "node")));
 }
 
 /// Makes members active whose share has arrived.

@@ -32,12 +32,13 @@ pub(super) enum ProcessState {
 /// Returns what is known about the process of a member that has failed its health check.
 ///
 /// When a process ends, its kernel closes the control link and refuses the probes. Only both together are proof, because a proxy can
-/// close a link, and a firewall can refuse a connection. No firewall is assumed within one machine.
+/// close a link, and a firewall can refuse a connection. No firewall is assumed within one machine. A proxy that ends
+/// does both, so nothing is proof behind one.
 pub(super) fn process_state(cluster: &Cluster, now_ms: u64, member: &Member) -> ProcessState {
     let Some(check) = &member.health_check else { return ProcessState::Silent };
     let is_local = is_loopback(&member.info.addresses.peer) == Some(true);
-    let has_ended =
-        member.link.is_none() && check.has_proof() && (member.has_closed_link || is_local);
+    let has_closed_link = member.link.is_none() && (member.has_closed_link || is_local);
+    let has_ended = has_closed_link && check.has_proof() && !member.is_proxied;
     // The process may still reach other members, which get the time to say so.
     let decided_ms = last_sign_ms(member)
         + peer_renewal_delay_ms(cluster.policy(), cluster.options.heartbeat_ms)

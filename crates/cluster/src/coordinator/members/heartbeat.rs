@@ -6,6 +6,7 @@ use super::health::{is_healthy, record_stall};
 use super::key_counts::record_database_counts;
 use super::large_databases::database_to_shard;
 use super::links::SUSPECTS_MAX;
+use super::node_losses::claim_lost_slots;
 use super::protection::{record_protection, record_renewals};
 use crate::coordinator::state::{Cluster, Member};
 use crate::message::{Load, ToNode};
@@ -24,6 +25,7 @@ pub(crate) fn record_heartbeat(
 ) {
     record_stall(cluster, now_ms, &node.id, load.health);
     record_database_counts(cluster, node, &load);
+    claim_lost_slots(cluster, node);
     record_protection(cluster, &node.id, load.protection, true);
     record_renewals(cluster, now_ms, &load.renewals);
     let known_members = cluster.members.len();

@@ -1,6 +1,6 @@
 //! Records which members have died since the NameNode started, and what was lost with them.
 
-use annulet_ring::SlotSet;
+use annulet_ring::{NodeRef, SlotSet};
 
 use crate::coordinator::api::NodeLoss;
 use crate::coordinator::state::{Cluster, LossHistory, LossRecord, Member};
@@ -22,6 +22,9 @@ pub(crate) fn record_loss(
     lost: &SlotSet,
     stale_slots: usize,
 ) {
+    let mut lost = lost.clone();
+    lost.difference_with(&cluster.observed.losses.unclaimed);
+    cluster.observed.losses.unclaimed.union_with(&lost);
     let slots = lost.len();
     // The member may have been only a replica of a lost database, so the size comes from the database's last owner.
     let databases =
@@ -53,12 +56,21 @@ pub(crate) fn record_loss(
         databases: databases.iter().map(|database| database.db).collect(),
         had_async_replicas: cluster.policy().replicas > 0 && !cluster.policy().is_sync(),
     };
-    let LossHistory { latest, totals } = &mut cluster.observed.losses;
+    let LossHistory { latest, totals, .. } = &mut cluster.observed.losses;
     latest.push_front(LossRecord { at_ms: cluster.last_tick_ms, loss });
     latest.truncate(LOSSES_MAX);
     totals.dead_nodes += u64::from(!is_awaited);
     totals.lost_slots += (slots + stale_slots) as u64;
     totals.lost_keys = totals.lost_keys.saturating_add(keys);
+}
+
+/// Notes that a member runs, so that the lost slots which it has got may have keys again.
+pub(crate) fn claim_lost_slots(cluster: &mut Cluster, node: &NodeRef) {
+    let unclaimed = &mut cluster.observed.losses.unclaimed;
+    if !unclaimed.is_empty() {
+        let is_foreign = |slot: &_| cluster.slots.get(*slot).owner.as_ref() != Some(node);
+        *unclaimed = unclaimed.iter().filter(is_foreign).collect();
+    }
 }
 
 /// Returns the losses of the last day, newest first.

@@ -6,6 +6,7 @@ use annulet_ring::{NodeId, SLOT_COUNT, Slot};
 
 use super::Snapshot;
 use crate::coordinator::api::Absence;
+use crate::coordinator::api::{count, slots_with_verb};
 use crate::coordinator::leading::absence::absence_left_ms;
 use crate::coordinator::leading::demotion::{demotion_obstacle, has_successor};
 use crate::coordinator::leading::sharding::switch_unsettled_reason;
@@ -61,15 +62,15 @@ pub(crate) fn unsettled_reasons(snapshot: &Snapshot<'_>) -> Vec<String> {
         }
         BootstrapState::WaitingUntil(_) => {
             reasons.push(format!(
-                "the cluster is forming; {} nodes have registered",
-                snapshot.cluster.members.len()
+                "the cluster is forming with {} so far",
+                count(snapshot.cluster.members.len() as u64, "node")
             ));
         }
         BootstrapState::Done => {}
     }
     let unowned = SLOT_COUNT - snapshot.cluster.slots.assigned();
     if unowned > 0 && !snapshot.phase.is_rebuilding() {
-        reasons.push(format!("{unowned} slots have no owner"));
+        reasons.push(format!("{} no owner", slots_with_verb(unowned, "has", "have")));
     }
     for member in snapshot.cluster.members.values() {
         let id = &member.info.node.id;
@@ -87,11 +88,9 @@ pub(crate) fn unsettled_reasons(snapshot: &Snapshot<'_>) -> Vec<String> {
         match member.info.state {
             MemberState::Joining => reasons.push(format!("{id} is joining")),
             MemberState::Draining => {
-                reasons.push(format!(
-                    "{id} is draining; {} slots are left on it",
-                    (snapshot.cluster.slots.owned(id) + snapshot.cluster.slots.replicated(id))
-                        .max(member.restored.len())
-                ));
+                let held = snapshot.cluster.slots.owned(id) + snapshot.cluster.slots.replicated(id);
+                let slots_are = slots_with_verb(held.max(member.restored.len()), "is", "are");
+                reasons.push(format!("{id} is draining; {slots_are} left on it"));
             }
             MemberState::Active | MemberState::Drained => {}
         }
@@ -121,7 +120,9 @@ fn migration_unsettled_reasons(migrations: &Migrations) -> impl Iterator<Item = 
     });
     let counts = migrations.slots_by_reason().into_iter();
     counts
-        .map(|(reason, slots)| format!("{slots} slots still to migrate because {reason}"))
+        .map(|(reason, slots)| {
+            format!("{} still to migrate because {reason}", count(slots as u64, "slot"))
+        })
         .chain(aborted)
 }
 
@@ -139,8 +140,10 @@ fn absence_unsettled_reasons(cluster: &Cluster, plan: &Plan) -> Vec<String> {
         };
         let is_running = cluster.members.get(id).is_some_and(|it| it.failure_checked_ms.is_none());
         let command = if is_running { "drain" } else { "forget" };
+        let slots_wait =
+            slots_with_verb(slots, "lacks a replica and waits", "lack a replica and wait");
         (slots > 0).then(|| format!(
-            "{slots} slots lack a replica and wait up to {seconds} s for {id} to return; until then {until_then}; if it is gone for good, run \"annulet {command} {id}\""
+            "{slots_wait} up to {seconds} s for {id} to return; until then {until_then}; if it is gone for good, run \"annulet {command} {id}\""
         ))
     };
     cluster.absent_nodes().filter(|_| plan.is_rebuild_delayed).filter_map(reason).collect()
@@ -196,14 +199,15 @@ fn outage_reason(cluster: &Cluster, member: &Member, problem: HealthProblem) -> 
     if let Some(end) = ranges.get(..RANGES_CHARS_MAX).and_then(|start| start.rfind(',')) {
         ranges.replace_range(end.., ",...");
     }
+    let unserved =
+        slots_with_verb(owned.len(), &format!("({ranges}) is"), &format!("({ranges}) are"));
     let obstacle = match member.demotion {
         Some(_) => None,
         None => demotion_obstacle(cluster, cluster.last_tick_ms, id, problem),
     };
     if member.health.problem().is_none() && obstacle.is_none() {
         return Some(format!(
-            "{} slots ({ranges}) are not served by {id} because {problem}; if that lasts, their replicas take over; {advice}",
-            owned.len()
+            "{unserved} not served by {id} because {problem}; if that lasts, their replicas take over; {advice}"
         ));
     }
     let obstacle = obstacle.as_deref().unwrap_or("they have no healthy in-sync replica");
@@ -223,8 +227,7 @@ fn outage_reason(cluster: &Cluster, member: &Member, problem: HealthProblem) -> 
     // A restart would lose keys that are only in the node's memory.
     let advice = if problem == HealthProblem::WorkerStuck { "check its process" } else { advice };
     Some(format!(
-        "{} slots ({ranges}) are not served by {id} because {problem}, and no node takes over because {obstacle}; {advice}{remedy}",
-        owned.len()
+        "{unserved} not served by {id} because {problem}, and no node takes over because {obstacle}; {advice}{remedy}"
     ))
 }
 
@@ -239,7 +242,7 @@ fn replication_unsettled_reasons(cluster: &Cluster, phase: &Phase) -> Vec<String
         {
             let is_held =
                 |&slot: &Slot| phase.latest_record(cluster, slot).holders().any(|it| it.id == *id);
-            let slots = Slot::all().filter(is_held).count();
+            let slots_wait = slots_with_verb(Slot::all().filter(is_held).count(), "waits", "wait");
             let ForgetOutcome { stale_slots, empty_slots, shared_slots } =
                 forget_outcome(cluster, phase, id);
             let shared = match shared_slots {
@@ -249,7 +252,7 @@ fn replication_unsettled_reasons(cluster: &Cluster, phase: &Phase) -> Vec<String
                 ),
             };
             reasons.push(format!(
-                "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {empty_slots} slots would start empty, and {stale_slots} go back to an older copy{shared}"
+                "{id} has failed, and {slots_wait} for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {} would start empty, and {stale_slots} go back to an older copy{shared}", count(empty_slots as u64, "slot")
             ));
         } else if is_sync && !member.load.replicates_synchronously {
             reasons.push(format!("the replicas of {id} have not caught up for sync mode"));

@@ -245,6 +245,7 @@ impl Registrar<'_> {
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);
         member.local_ip.clone_from(&registration.local_ip);
+        member.is_proxied = registration.proxied_address.is_some();
         member.acknowledged = 0;
         // Until its first heartbeat, the node may close the link without a word.
         member.load.is_reconnecting = true;

@@ -39,6 +39,8 @@ pub(crate) struct Member {
     pub(crate) link: Option<LinkId>,
     /// Whether the node has closed its latest link soon after a heartbeat without announcing that, and has shown no sign of life since.
     pub(crate) has_closed_link: bool,
+    /// Whether the node's latest link has passed through a proxy or NAT, which can close it and refuse probes while the node runs.
+    pub(crate) is_proxied: bool,
     /// When the node has become a member; 0 if that was before this NameNode started.
     pub(crate) joined_ms: u64,
     /// The number of members at the node's latest heartbeat, or else at the start of this NameNode.
@@ -111,6 +113,7 @@ impl Member {
             stay: stored.stay,
             link: None,
             has_closed_link: false,
+            is_proxied: false,
             joined_ms: 0,
             known_members: usize::MAX,
             known_members_ms: 0,

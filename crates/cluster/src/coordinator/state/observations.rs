@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
 
-use annulet_ring::{NodeId, NodeRef, Slot};
+use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::health::RelapseHistory;
 use crate::coordinator::api::{KeyTotal, LossTotals, NodeLoss};
@@ -93,6 +93,8 @@ impl LatestKeyCounts {
 pub(crate) struct LossHistory {
     pub(crate) latest: VecDeque<LossRecord>,
     pub(crate) totals: LossTotals,
+    /// The lost slots whose new owner has sent no heartbeat since. It may have died at the same time, which loses them no second time.
+    pub(crate) unclaimed: SlotSet,
 }
 
 /// No decision depends on the history, so the model check need not tell states apart by it.

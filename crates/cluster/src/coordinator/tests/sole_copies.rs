@@ -97,6 +97,20 @@ fn a_proxy_that_closes_the_link_of_a_silent_node_proves_nothing() {
 }
 
 #[test]
+fn the_end_of_a_proxy_is_not_the_end_of_its_node() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    world.add_process("c");
+    let proxied_address = "10.0.0.3:50000".parse().ok();
+    world.connect_as("c", Registration { proxied_address, ..world.registration("c") });
+    world.settle();
+    let owned = world.owned("c");
+    assert!(!owned.is_empty());
+    world.kill("c");
+    world.run(30_000);
+    assert_eq!(world.owned("c"), owned);
+}
+
+#[test]
 fn a_link_that_is_closed_for_a_reconnection_proves_nothing() {
     let mut world = TestCluster::of(&["a", "b", "c", "d"]);
     let owned = world.owned("c");

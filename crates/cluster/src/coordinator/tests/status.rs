@@ -214,6 +214,20 @@ fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
 }
 
 #[test]
+fn the_losses_of_nodes_that_die_together_add_up() {
+    for names in [&["a", "b", "c", "d", "e"][..], &["a", "b"]] {
+        let mut world = TestCluster::of(names);
+        let slots = world.owned("a").len() + world.owned("b").len();
+        names.iter().for_each(|name| world.process(name).load.keys = 2000);
+        world.heartbeats();
+        ["a", "b"].into_iter().for_each(|name| world.kill(name));
+        world.run(20_000);
+        let LossTotals { dead_nodes, lost_keys, lost_slots } = world.coordinator.loss_totals();
+        assert_eq!((dead_nodes, lost_keys, lost_slots), (2, 4000, slots as u64));
+    }
+}
+
+#[test]
 fn a_lost_database_counts_in_full_whether_its_owner_or_its_replica_is_forgotten_last() {
     for is_owner_last in [false, true] {
         let names = ["a", "b", "c", "d"];

@@ -119,6 +119,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             release: "0.1.0 \"quoted\" \u{1f980}".into(),
             namenodes: "n1:7000,n2:7000".into(),
             local_ip: String::new(),
+            proxied_address: None,
             hash_seed: Some(u64::MAX),
             epoch_max: Epoch(9),
             generation_max: Generation(2),

@@ -13,6 +13,7 @@
 pub(crate) mod change;
 
 use annulet_resp::OwnedArgs;
+use annulet_ring::printable;
 use annulet_scripting::LibraryFunction;
 
 use self::change::FunctionChange;
@@ -21,7 +22,6 @@ use crate::api::container;
 use crate::api::functions::FunctionLibraries;
 use crate::api::prelude::*;
 use crate::util::glob::Glob;
-use crate::util::rdb::printable;
 
 const ENGINE: &[u8] = b"LUA";
 

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io::{BufRead, Read};
 
-use annulet_ring::Slot;
+use annulet_ring::{Slot, printable};
 use crc::{Digest, Table};
 
 use super::read::VALKEY_VERSION_MIN;
@@ -25,14 +25,6 @@ const MODULE_NAME_CHARACTERS: &[u8; 64] =
 
 /// The initial size of the buffer for one record, in bytes.
 const RECORD_BYTES: usize = 256;
-
-/// Returns a key or another name for a message: its first 200 bytes, with escapes for those that are not printable ASCII.
-pub fn printable(name: &[u8]) -> String {
-    match name.split_at_checked(200) {
-        Some((start, [_, ..])) => format!("{}...", start.escape_ascii()),
-        Some(_) | None => name.escape_ascii().to_string(),
-    }
-}
 
 /// A record of an RDB file.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,23 +1,25 @@
 //! Answers `ACTIVITY`, the query with which the dashboard gets the counters, hot slots, slow commands and largest keys of this node.
 //! Also answers `ANALYSIS`, the query of `annulet analyze`.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 
 use annulet_cluster::activity::{Activity, SlowCommand};
 use annulet_commands::SlowLogEntry;
-use annulet_net::{clock, process, task};
+use annulet_net::{clock, process, random, task};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
+use annulet_ring::printable;
 use bytes::BytesMut;
 
 use crate::memory::analysis;
 use crate::node::Node;
 use crate::state::stats::LoggedCause;
 
-/// The activity report for the dashboard lists at most this many slow commands.
-const SLOW_COMMANDS_MAX: usize = 8;
 /// How long the scan for the largest keys goes on after a query for them.
 const SCAN_AFTER_QUERY_MS: u64 = 10_000;
+
+/// The value of [`Activity::process`]. A process id would not do, because it is 1 in every container.
+static PROCESS: LazyLock<u64> = LazyLock::new(random::u64);
 
 /// Appends the answer to the dashboard's `ACTIVITY [LARGEST-KEYS]` query, which is an [`Activity`] as JSON.
 /// It locks no slot, so a slow command cannot delay the answer.
@@ -31,24 +33,23 @@ pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
     let (user_seconds, kernel_seconds) = process::cpu_seconds();
     let tally = node.stats.tally();
     let slow_requests = stats.delays.totals().into_iter();
+    let now_ms = clock::unix_millis();
     let activity = Activity {
         commands: stats.commands(),
         client_commands: tally.commands,
         hits: tally.hits,
         misses: tally.misses,
         evictions: node.memory.evicted.load(Relaxed),
+        uptime_ms: now_ms.saturating_sub(node.lifecycle.started_at_millis),
+        process: *PROCESS,
         cpu_ms: ((user_seconds + kernel_seconds) * 1000.0) as u64,
+        work_micros: stats.work_micros(),
         latencies: stats.calls.all_latencies().buckets().collect(),
         slow_requests: slow_requests.map(|(cause, it)| (cause.to_string(), it.count)).collect(),
         errors: stats.errors.counts().into_iter().collect(),
         largest_keys: stats.largest_keys.lock().clone(),
         hot_slots: stats.hot_slots.hottest(clock::monotonic_nanos()),
-        slow_commands: stats
-            .slow_log
-            .latest_with_causes(SLOW_COMMANDS_MAX)
-            .iter()
-            .map(without_values)
-            .collect(),
+        slow_commands: stats.slow_log.slowest(now_ms / 1000).iter().map(without_values).collect(),
     };
     Reply::new(out, Version::Resp2).bulk(&activity.to_json());
 }
@@ -81,7 +82,7 @@ fn without_values((entry, cause): &(SlowLogEntry, Option<LoggedCause>)) -> SlowC
         at_seconds: entry.at_seconds,
         micros: entry.micros,
         cause: cause.as_ref().map_or_else(|| "execution".to_owned(), |it| it.cause.to_string()),
-        name: spec.map_or_else(|| String::from_utf8_lossy(args.name()).into(), |it| it.name.into()),
-        key: String::from_utf8_lossy(key.unwrap_or_default()).into(),
+        name: spec.map_or_else(|| printable(args.name()), |it| it.name.into()),
+        key: printable(key.unwrap_or_default()),
     }
 }

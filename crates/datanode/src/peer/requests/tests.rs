@@ -40,7 +40,7 @@ fn the_example_in_the_protocol_document_is_what_a_node_sends() {
     assert_eq!(encode(&part), b"\x0b10923-16383\x00\x05\x01\x00\x00\x00a");
 }
 
-/// Checks that a body of protocol 31 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
+/// Checks that a body of protocol 32 has its recorded meaning, and is written in the same way. The recording shows the fields as JSON.
 #[track_caller]
 fn check_body<T: Serialize + DeserializeOwned>(name: &str, body: &[u8]) {
     let value: T = decode(body).expect(name);
@@ -65,7 +65,7 @@ fn the_requests_and_responses_of_protocol_31_keep_their_meaning() {
     check_call::<Scan>(b"\x01\x02\x0b*1\r\n$1\r\nx\r\n", &[b"\x01\x03", &result[..]].concat());
     check_call::<super::sentinel::AnnounceSwitch>(b"\x01\0\x0a\0\0\x01\x07\x01", b"");
     check_call::<ApplyCopy>(b"\x01\x01e\x01\x01k\x02\x03", b"");
-    check_call::<CountDatabases>(b"", &[&b"\x01\x03\x02"[..], &[0; 15]].concat());
+    check_call::<CountDatabases>(b"", &[&b"\x01\x03\x02"[..], &[0; 31]].concat());
     check_call::<CountReplicas>(b"\x031-2\x03\x64", b"\x02\x01");
     check_call::<AcquireLeases>(b"\x09\x01\x02\x03\x01\x01r", b"\x02\x01\x01r\x03\x04\0");
     check_call::<RenewLeases>(b"\x09\x01\x02\x03", b"\x01\x02");

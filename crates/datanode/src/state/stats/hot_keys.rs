@@ -6,7 +6,7 @@
 use std::hash::BuildHasher;
 
 use annulet_cluster::message::HotKey;
-use annulet_ring::{NodeId, Slot};
+use annulet_ring::{NodeId, SHOWN_BYTES_MAX, Slot, printable};
 use annulet_store::Db;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
@@ -15,10 +15,16 @@ use smallvec::SmallVec;
 const GROUPS: usize = 64;
 /// A key is certain to be found if it has more than a fifth of the calls in its group.
 const CANDIDATES_PER_GROUP: usize = 4;
-/// A key with fewer samples is not reported, because they may be chance.
-const SAMPLES_MIN: u64 = 4;
-/// The bytes of a key that are kept.
-const KEY_BYTES_MAX: usize = 64;
+/// The lowest rate of a key or a slot that is reported. A lower rate has so few samples that chance can multiply it.
+pub(super) const COMMANDS_PER_SECOND_MIN: u64 = 1000;
+
+/// The beginning of a sampled key. It has one byte more than is shown, so that [`printable`] marks a cut.
+pub(super) type SampledKey = SmallVec<u8, 64>;
+
+/// Returns the part of a key that a [`SampledKey`] keeps.
+pub(super) fn kept_part(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(SHOWN_BYTES_MAX + 1)]
+}
 
 /// The sampled commands of a node in the current window, by key.
 #[derive(Debug)]
@@ -29,13 +35,11 @@ struct KeySamples {
     hash: u64,
     /// The calls of this key, less those that other keys have cancelled. At 0 the key is dropped.
     votes: u64,
-    count: u64,
     /// The number of calls that the samples stand for.
     calls: u64,
     db: Db,
     slot: Slot,
-    key: SmallVec<u8, KEY_BYTES_MAX>,
-    is_cut: bool,
+    key: SampledKey,
 }
 
 impl Default for HotKeys {
@@ -52,7 +56,6 @@ impl HotKeys {
         if let Some(known) = group.iter_mut().find(|it| it.hash == hash) {
             known.votes += calls;
             known.calls += calls;
-            known.count += 1;
             return;
         }
         let mut votes = calls;
@@ -63,23 +66,22 @@ impl HotKeys {
             group.retain(|it| it.votes > 0);
         }
         if votes > 0 {
-            let is_cut = key.len() > KEY_BYTES_MAX;
-            let key = SmallVec::from(&key[..key.len().min(KEY_BYTES_MAX)]);
-            group.push(KeySamples { hash, votes, count: 1, calls, db, slot, key, is_cut });
+            group.push(KeySamples { hash, votes, calls, db, slot, key: kept_part(key).into() });
         }
     }
 
     /// Returns the frequent keys of a window of `window_ms` on `node`, in no order, and begins the next window.
     pub(crate) fn take(&self, node: &NodeId, window_ms: u64) -> Vec<HotKey> {
         let all = self.0.iter().flat_map(|group| std::mem::take(&mut *group.lock()));
+        let rate = |it: &KeySamples| it.calls * 1000 / window_ms;
         let describe = |it: KeySamples| HotKey {
-            key: format!("{}{}", it.key.escape_ascii(), if it.is_cut { "..." } else { "" }),
+            key: printable(&it.key),
             db: it.db.number(),
             slot: it.slot,
             node: node.to_string(),
-            commands_per_second: it.calls * 1000 / window_ms,
+            commands_per_second: rate(&it),
         };
-        all.filter(|it| it.count >= SAMPLES_MIN).map(describe).collect()
+        all.filter(|it| rate(it) >= COMMANDS_PER_SECOND_MIN).map(describe).collect()
     }
 }
 
@@ -93,7 +95,7 @@ mod tests {
         for call in 0..100_000_u32 {
             let key = match call % 100 {
                 0 => b"\x1b[2J".to_vec(),
-                1 => vec![b'k'; 100],
+                1 => vec![b'k'; 2 * SHOWN_BYTES_MAX],
                 _ => call.to_le_bytes().to_vec(),
             };
             hot.add(Slot::FIRST, Db::default(), &key, 64);
@@ -103,12 +105,19 @@ mod tests {
         keys.sort_by_key(|it| it.key.len());
         assert_eq!(
             Vec::from_iter(keys.iter().map(|it| &*it.key)),
-            ["\\x1b[2J", &("k".repeat(64) + "...")]
+            ["\\x1b[2J", &("k".repeat(SHOWN_BYTES_MAX) + "...")]
         );
         assert!(
             keys.iter().all(|it| (31_000..=32_000).contains(&it.commands_per_second)),
             "{keys:?}"
         );
         assert_eq!(hot.take(&node, 2000), []);
+    }
+
+    #[test]
+    fn a_key_with_a_few_samples_is_not_hot() {
+        let hot = HotKeys::default();
+        (0..6).for_each(|_| hot.add(Slot::FIRST, Db::default(), b"lucky", 64));
+        assert_eq!(hot.take(&NodeId::new("a").unwrap(), 2000), []);
     }
 }

@@ -8,21 +8,18 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::activity::HotSlot;
-use annulet_ring::Slot;
+use annulet_ring::{Slot, printable};
 use parking_lot::Mutex;
-use smallvec::SmallVec;
+
+use super::hot_keys::{COMMANDS_PER_SECOND_MIN, SampledKey, kept_part};
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 /// How long sampling goes on after a query.
 const SAMPLING_NANOS: u64 = 30 * SECOND_NANOS;
 /// The shortest time over which a rate is computed.
 const WINDOW_NANOS_MIN: u64 = 3 * SECOND_NANOS;
-/// The fewest samples of a slot that is reported; fewer may be chance.
-const SAMPLES_MIN: u64 = 4;
 /// The largest number of slots that are reported.
 const HOT_SLOTS_MAX: usize = 8;
-/// The bytes of a key that are kept.
-const KEY_BYTES_MAX: usize = 64;
 
 /// The sampled commands of a node, by slot.
 #[derive(Debug, Default)]
@@ -41,11 +38,10 @@ struct SampleWindow {
 
 #[derive(Debug, Default)]
 struct SlotSamples {
-    count: u64,
     /// The number of calls that the samples stand for.
     calls: u64,
     /// The candidate of a Boyer-Moore majority vote, and its lead in calls.
-    key: SmallVec<u8, KEY_BYTES_MAX>,
+    key: SampledKey,
     key_votes: u64,
 }
 
@@ -58,16 +54,15 @@ impl HotSlots {
 
     /// Adds a sample that stands for `calls` calls.
     pub(super) fn add(&self, slot: Slot, key: &[u8], calls: u64) {
-        let key = &key[..key.len().min(KEY_BYTES_MAX)];
+        let key = kept_part(key);
         let Some(mut window) = self.window.try_lock() else { return };
         let samples = window.slots.entry(slot).or_default();
-        samples.count += 1;
         samples.calls += calls;
         if *samples.key == *key {
             samples.key_votes += calls;
         } else {
             if calls > samples.key_votes {
-                samples.key = SmallVec::from(key);
+                samples.key = key.into();
             }
             samples.key_votes = samples.key_votes.abs_diff(calls);
         }
@@ -92,13 +87,14 @@ impl HotSlots {
 
 impl SampleWindow {
     fn hottest(&self, nanos: u64) -> Vec<HotSlot> {
+        let rate = |samples: &SlotSamples| samples.calls.saturating_mul(SECOND_NANOS) / nanos;
         let mut slots: Vec<_> =
-            self.slots.iter().filter(|(_, it)| it.count >= SAMPLES_MIN).collect();
+            self.slots.iter().filter(|(_, it)| rate(it) >= COMMANDS_PER_SECOND_MIN).collect();
         slots.sort_unstable_by_key(|(_, samples)| Reverse(samples.calls));
         let hot_slot = |(&slot, samples): (&Slot, &SlotSamples)| HotSlot {
             slot,
-            commands_per_second: samples.calls.saturating_mul(SECOND_NANOS) / nanos,
-            key: String::from_utf8_lossy(&samples.key).into(),
+            commands_per_second: rate(samples),
+            key: printable(&samples.key),
         };
         slots.into_iter().take(HOT_SLOTS_MAX).map(hot_slot).collect()
     }
@@ -120,7 +116,7 @@ mod tests {
         let stats = Stats::default();
         let hot = &stats.hot_slots;
         hot.hottest(0);
-        add(&stats, b"{a}coalesced", 700, 0);
+        add(&stats, b"{a}coalesced", 7000, 0);
         (0..5).for_each(|call| add(&stats, b"{a}other", 64, call));
         assert_eq!(hot.hottest(WINDOW_NANOS_MIN)[0].key, "{a}coalesced");
     }

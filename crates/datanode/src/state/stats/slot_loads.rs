@@ -9,7 +9,7 @@ use annulet_ring::Slot;
 use super::Timing;
 
 /// The assumed time for receiving a request and sending its reply, in nanoseconds. For GET or SET, that is most of the work.
-const REQUEST_NANOS: u64 = 1000;
+pub(super) const REQUEST_NANOS: u64 = 1000;
 /// The assumed number of bytes of requests and replies that are transferred in a nanosecond.
 const BYTES_PER_NANO: u64 = 2;
 /// A sample of a short command counts with at most this duration, in nanoseconds. A longer one has probably waited for a processor,

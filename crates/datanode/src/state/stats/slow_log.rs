@@ -1,4 +1,4 @@
-//! The latest slow commands, for SLOWLOG.
+//! The latest slow commands for SLOWLOG, and the slowest recent ones for the dashboard.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,9 @@ use crate::util::parse::number;
 /// Number of words of a request that are kept, and bytes of each.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
+/// The number of the slowest commands that are kept, and for how many seconds.
+const SLOWEST_MAX: usize = 8;
+const SLOWEST_KEPT_S: u64 = 5 * 60;
 
 /// Settings of Redis and Valkey that take a password. Tools send them even if annulet refuses them.
 const PASSWORD_SETTINGS: [&str; 5] =
@@ -37,6 +40,14 @@ struct SlowLogEntries {
     issued: u64,
     /// Entries, latest first, each with its cause if that is known.
     latest: VecDeque<(SlowLogEntry, Option<LoggedCause>)>,
+    /// The slowest recent entries, slowest first. After a stall, less slow commands displace them from `latest` within a second.
+    slowest: Vec<(SlowLogEntry, Option<LoggedCause>)>,
+}
+
+impl SlowLogEntries {
+    fn forget_old_slowest(&mut self, now_seconds: u64) {
+        self.slowest.retain(|(it, _)| it.at_seconds.abs_diff(now_seconds) < SLOWEST_KEPT_S);
+    }
 }
 
 impl Default for SlowLog {
@@ -123,8 +134,15 @@ impl SlowLog {
         let id = entries.issued;
         entries.issued += 1;
         let entry = SlowLogEntry { id, at_seconds: now_seconds, micros, args, client, client_name };
+        let len_max = self.len_max.load(Relaxed);
+        entries.forget_old_slowest(now_seconds);
+        let rank = entries.slowest.partition_point(|(it, _)| it.micros >= micros);
+        if rank < SLOWEST_MAX.min(len_max) {
+            entries.slowest.insert(rank, (entry.clone(), cause.clone()));
+            entries.slowest.truncate(SLOWEST_MAX);
+        }
         entries.latest.push_front((entry, cause));
-        entries.latest.truncate(self.len_max.load(Relaxed));
+        entries.latest.truncate(len_max);
     }
 
     /// Returns the latest entries as SLOWLOG shows them, latest first.
@@ -134,15 +152,14 @@ impl SlowLog {
             entry.args.extend(cause.map(|it| format!("(waited for {})", it.cause).into_bytes()));
             entry
         };
-        self.latest_with_causes(count_max).into_iter().map(with_cause).collect()
+        self.entries.lock().latest.iter().take(count_max).cloned().map(with_cause).collect()
     }
 
-    /// Returns the latest entries, latest first, each with its cause if that is known.
-    pub(crate) fn latest_with_causes(
-        &self,
-        count_max: usize,
-    ) -> Vec<(SlowLogEntry, Option<LoggedCause>)> {
-        self.entries.lock().latest.iter().take(count_max).cloned().collect()
+    /// Returns the slowest recent entries, slowest first, each with its cause if that is known.
+    pub(crate) fn slowest(&self, now_seconds: u64) -> Vec<(SlowLogEntry, Option<LoggedCause>)> {
+        let mut entries = self.entries.lock();
+        entries.forget_old_slowest(now_seconds);
+        entries.slowest.clone()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -150,7 +167,9 @@ impl SlowLog {
     }
 
     pub(crate) fn clear(&self) {
-        self.entries.lock().latest.clear();
+        let mut entries = self.entries.lock();
+        entries.latest.clear();
+        entries.slowest.clear();
     }
 }
 
@@ -227,6 +246,21 @@ mod tests {
         log.clear();
         enter(&log, &["GET", "d"]);
         assert_eq!(log.latest(1)[0].id, 3);
+    }
+
+    #[test]
+    fn the_slowest_commands_outlast_the_latest_until_they_are_old() {
+        let log = SlowLog::default();
+        let add = |micros, now_seconds| {
+            log.add(SlowCall { micros, args: Vec::new() }, now_seconds, Default::default(), None);
+        };
+        let slowest = |now_seconds| log.slowest(now_seconds).first().map(|(it, _)| it.micros);
+        add(300_000, 0);
+        (0..1000).for_each(|_| add(10_000, 3));
+        assert_eq!(log.slowest(3).len(), SLOWEST_MAX);
+        assert_eq!([3, SLOWEST_KEPT_S].map(slowest), [Some(300_000), Some(10_000)]);
+        log.clear();
+        assert_eq!(slowest(SLOWEST_KEPT_S), None);
     }
 
     #[test]

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use annulet_ring::printable;
 use annulet_scripting::FunctionLibrary;
 
 use crate::api::functions::{FunctionLibraries, ReplacePolicy};
 use crate::api::prelude::*;
 use crate::families::scripting::eval::{CompilerHost, with_engine};
 use crate::families::scripting::script::is_flush;
-use crate::util::rdb::{printable, read_libraries};
+use crate::util::rdb::read_libraries;
 
 /// CPU time for the code of one library, in microseconds.
 const LOAD_MICROS_MAX: u64 = 500_000;
