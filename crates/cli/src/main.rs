@@ -1,4 +1,17 @@
 //! The annulet binary: `dev`, `server`, `namenode`, `datanode` and the admin commands.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `args` | defines the command line and its help |
+//! | `commands` | runs the commands, with one file for each |
+//! | `config` | merges the defaults, a settings file or `redis.conf`, the environment and the flags |
+//! | `secret`, `tls`, `certificates` | find the cluster secret, read the TLS options, and issue certificates |
+//! | `supervisor` | runs the processes of one machine for `annulet server`, including etcd and the scheduled backups |
+//! | `transfer` | has what `backup`, `restore`, `import` and `export` share |
+//! | `admin_client`, `switch` | send requests to the NameNode, and follow the switch of a database |
+//! | `kubernetes` | asks whether this pod is being removed, or will return |
+//! | `output`, `error`, `logging` | write tables, error messages and logs |
+//! | `allocator`, `signals` | set up the process |
 
 mod admin_client;
 mod allocator;

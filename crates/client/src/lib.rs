@@ -1,6 +1,14 @@
 //! The client library of annulet.
 #![cfg_attr(feature = "redis", doc = include_str!("../README.md"))]
 
+// Reasons for the interface, which its users need not read:
+// - The typed commands are those of redis-rs, behind `Client::redis`. `Client` does not implement their traits itself, because its own
+//   methods, such as `get`, would hide theirs.
+// - A URL's login and database replace those in `Options`, and TLS is on if either asks for it. A URL with a query is refused, so that no
+//   setting is silently ignored.
+// - A serde value is encoded before the call, because JSON can fail to encode and an argument of redis-rs cannot.
+// - Spans contain no key, no value and no error text.
+
 mod addresses;
 mod blocking;
 mod client;

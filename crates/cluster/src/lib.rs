@@ -88,10 +88,33 @@
 //! | [`mod@view`] | holds what a node knows of owners, replicas and members |
 //! | [`message`] | defines the messages between a DataNode and the NameNode |
 //! | [`settings`] | holds the settings of the whole cluster, including users and functions |
+//! | [`node_lease`] | says when a node that is cut off has to stop serving |
+//! | [`protection`] | says which slots hold keys that the cluster must not give up |
+//! | [`read_lease`] | keeps the near caches of other nodes consistent |
+//! | [`transaction`] | has the rules of a transaction across slots |
+//! | [`sharding`] | has the modes of the databases, and the rules of a switch |
+//! | [`key_groups`] | has the key groups, and learns their patterns |
+//! | [`access`] | tells the NameNode and the dashboard whether the cluster has a password |
+//! | [`analysis`] | merges the reports of the nodes for `annulet analyze` |
 //! | [`timeline`] | detects that the cluster's history has forked after the NameNode's store was lost or restored |
 //! | [`activity`] | defines what a DataNode reports to the dashboard |
 //! | [`mutant`] | switches on deliberate bugs, to show that the model check and the simulator find them |
 //! | `model` | is a test that tries every order of events and faults in a small cluster |
+//!
+//! These files of `coordinator/` make the decisions that are most often looked for:
+//!
+//! | decision | files |
+//! |---|---|
+//! | why a slot moves, and where it goes | `planner.rs`, `planner/weights.rs`, `planner/bin_packing.rs` |
+//! | when a slot moves because of its load | `leading/load_balancing.rs` |
+//! | when a node is declared dead, and which replica takes over | `members/failure_detector.rs`, `leading/failover.rs` |
+//! | which slots of a silent node start again empty | `leading/sole_copies.rs` |
+//! | when a node is unhealthy, and loses its slots | `members/health.rs`, `leading/demotion.rs` |
+//! | what happens before a planned restart, and while the node is away | `leading/handover.rs`, `leading/absence.rs` |
+//! | whether a copy from disk is promoted | `leading/restored_copies.rs` |
+//! | what happens to a node whose clock is wrong | `members/clocks.rs`, `planner/clocks.rs` |
+//! | when a database changes its mode or its key group | `leading/sharding.rs`, `leading/grouping.rs` |
+//! | which loss of a machine or zone the cluster would not survive | `report/fault_tolerance.rs` |
 //!
 //! [heartbeat]: message::ToNameNode::Heartbeat
 //! [`Config`]: message::Config

@@ -8,6 +8,16 @@
 //! The layers, each of which imports only from those after it: `dispatch`, `families`, `api`, `util`.
 //!
 //! Nothing in here opens a socket, reads a clock or draws a random number: they come in as arguments.
+//!
+//! # Where to find things
+//!
+//! | subject | files |
+//! |---|---|
+//! | a command | a file in the folder of its family, such as `families/string/get.rs`; `docs/CONTRIBUTING.md` adds one |
+//! | scripts and functions | `families/scripting/eval.rs`, `api/script_cache.rs`, `api/functions.rs` |
+//! | the rules of users and their permissions | `api/acl.rs` |
+//! | values that are on disk or in other slots | `api/context/spill.rs`, `api/context/remote.rs` |
+//! | RDB files and the payloads of DUMP | `util/rdb/` |
 
 // The transcripts in the files' docs read as redis-cli shows them: `>` is before each command.
 #![allow(clippy::doc_lazy_continuation)]

@@ -22,6 +22,35 @@
 //! | `state` | plain shared data: slots, topology, clients, settings, statistics |
 //! | `config` | the table of settings |
 //! | `util` | sockets, signals and counters that know nothing of a node |
+//!
+//! The folders inside a layer have an order too, which `crates/xtask/src/tidy/structure.rs` lists.
+//!
+//! # Where to find things
+//!
+//! | subject | files |
+//! |---|---|
+//! | a request from the socket to the command | `session/batch.rs`, `session/dispatch.rs`, `exec.rs` |
+//! | why a command waits before it runs | `state/stall.rs` lists the causes, and `exec/admission.rs` finds them |
+//! | forwarding | `session/routing/forward.rs` sends, and `peer/forwarded.rs` receives |
+//! | why a late or repeated request does not run | `state/slots/fence.rs`, `durability/dedup.rs`, `peer/link/expiry.rs` |
+//! | MULTI and WATCH | `session/commands/transaction.rs`, `session/commands/watch.rs` |
+//! | writes and scripts across slots | `session/routing/commit.rs` coordinates; `exec/participant.rs` and `exec/workspaces.rs` run at the owners |
+//! | slow commands, and who waits for them | `exec/offload.rs`, `state/slots/busy.rs` |
+//! | BLPOP, and who is served first | `session/commands/blocking.rs`, `exec/blocking.rs`, `exec/unblock.rs` |
+//! | loaded scripts, and functions | `peer/requests/scripts.rs`, `session/commands/functions.rs` |
+//! | CLIENT TRACKING | `session/commands/tracking.rs`, `pubsub/broker/tracking.rs` |
+//! | MONITOR and CLIENT PAUSE | `session/commands/monitor.rs`, `session/commands/client_pause.rs` |
+//! | the near cache | `state/near_cache.rs` |
+//! | users and their permissions | `session/commands/acl.rs`, `reconfiguration/credentials.rs` |
+//! | when a node expires, compresses, spills or evicts | `memory/policy.rs` decides, and `tasks/reclaimer.rs` runs the steps |
+//! | the limits of buffers | `state/buffer_budget.rs`, `state/clients/` |
+//! | the switch of a database's mode or key group | `tasks/mode_switch.rs` copies the keys, and `session/commands/mode_switch.rs` pauses the clients |
+//! | what a restarting node or a removed replica gets back | `durability/resync_backlog.rs`, `reconfiguration/stale_replicas.rs` |
+//! | the measurements by which a node is unhealthy | `tasks/watchdog.rs`, `peer/link/reachability.rs` |
+//! | where a request is counted | `exec/accounting.rs`; `info/metrics/` has a row for each metric |
+//! | how long a request took, and why | `session/connection/latency.rs` measures, and `state/stats/delays.rs` finds the cause |
+//! | hot keys, hot slots and large keys | `state/stats/`, `memory/largest_keys.rs` |
+//! | `annulet analyze` and the forecast | `memory/analysis.rs` |
 
 mod blocked_clients;
 mod config;

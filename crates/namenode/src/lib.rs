@@ -14,6 +14,18 @@
 //!
 //! With its store in etcd or in the Kubernetes API, a NameNode runs that thread only while it is the elected leader.
 //! As a stand-by it names the leader.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `server`, `session`, `command` | open the port, and serve clients, watchers and administrators |
+//! | `control_link` | serves one registered DataNode |
+//! | `leader`, `event_loop` | run the coordinator, and carry out its effects |
+//! | `store` | keeps the decisions in a file, in etcd or in the Kubernetes API |
+//! | `publisher`, `watcher` | publish the topology and its changes |
+//! | `election`, `standbys`, `isolation` | elect the leader, tell it where the stand-bys run, and make it resign when the DataNodes do not reach it |
+//! | `etcd`, `kubernetes`, `remote` | are the clients of etcd and of the Kubernetes API |
+//! | `config`, `info` | have the tables of settings and of metrics |
+//! | `observer` | gives the dashboard and the scheduled backups access from the same process |
 
 mod command;
 mod config;

@@ -4,6 +4,17 @@
 //! the NameNode's client of etcd, which the simulator replaces as a whole.
 //!
 //! Without the feature `server`, the crate has only what the client library needs, and also compiles for Windows.
+//!
+//! | module | what it has |
+//! |---|---|
+//! | `tcp`, `tls`, `stream`, `frames`, `http` | connections, and the protocols on them |
+//! | `secret`, `limiter` | the proof of the cluster secret, and the limit on connections that have not authenticated |
+//! | `leader`, `url`, `backoff` | the search for the leading NameNode, `redis://` URLs, and the pauses between attempts |
+//! | `clock`, `random`, `task`, `fs`, `process` | clocks, random numbers, threads, files and statistics of the process |
+//! | `settings`, `text_file`, `reload` | tables of settings, and the files that users edit |
+//! | `log` | the limit on log lines that unknown clients can cause |
+//! | `os` | the system calls that differ between Linux and macOS |
+//! | `sim` | the simulated host and its network |
 
 // The TLS state has fields that only a server reads.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]

@@ -1,4 +1,10 @@
 //! Objects whose histories are checked against a sequential model: a key of some type, or several keys.
+//!
+//! The clients use hashes, sets, sorted sets, lists, streams, queues with BLPOP, locks with `SET NX`, and transfers by MULTI and by Lua. Some
+//! objects have their keys in several slots, and the history of such an object has to be linearizable as a whole.
+//!
+//! The commands of a pipeline have to take effect in their order. After `-INDETERMINATE` or a broken connection, a command may run at any
+//! later time, or never. After `-TRYAGAIN`, `-CLUSTERDOWN` or `-MOVED`, it must not run.
 
 mod command;
 mod history;

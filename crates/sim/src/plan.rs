@@ -1,4 +1,21 @@
 //! Derives the plan of a run from its seed: network latency, replicas, joins and drains, and faults.
+//!
+//! A seed also chooses which features are on. The constants that end in `_PERCENT`, here and in the submodules, say how often:
+//!
+//! - **Replicas.** A run has 0, 1 or 2 of them, mostly in sync mode, and sometimes changes that number.
+//! - **Data directories** use `fsync always` or `everysec`, and take frequent snapshots. Their runs send no `FORGET`, and damage no durable
+//!   data. Every node has to start again, and no slot may become empty.
+//! - **etcd** holds the store of two NameNodes. After each commit, its log has to lead to all decisions so far.
+//! - **Spilling and compression** are applied to every value after every command.
+//! - **Full nodes** have unequal limits, and clients keep them full. Only keys with a time to live may be evicted.
+//! - **Pure caches** have policies that may evict every key. Only they may lose the slots of a node that is merely silent.
+//! - **Wall clocks** jump on a running node, before a join or a restart, or on the NameNode.
+//! - **The near cache** serves further clients that read hot keys.
+//! - **Switches** keep changing the mode or the key group of one database, with and without a flush.
+//!
+//! Some seeds have a single fault and no other event, so that they can check more. After one crash with synchronous replicas, the clients of
+//! the other nodes get no error for commands on one slot. A short partition between two DataNodes causes no error at all. `check::takeover`
+//! has the rules for a single gray failure.
 
 mod etcd;
 mod gray;

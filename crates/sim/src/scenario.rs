@@ -25,6 +25,18 @@
 //! | `keys` | fills the cluster, and finds the keys again |
 //! | `runner` | steps the simulation, and keeps the log |
 //! | `tests` | the scenarios |
+//!
+//! | to | use |
+//! |---|---|
+//! | start a cluster | `cluster::start()`, or `cluster::with()` and `replicas`, `async_replication`, `data_dirs`, `setting` |
+//! | send requests | `node.call("GET k")`; `node.connect()` or `node.connect_to(Port::Cluster)`, and then `call`, `pipeline`, `send`, `read`, `closes` |
+//! | check a reply | `ok()`, `is("v")`, `is(3)`, `is(["a", "b"])`, `is(NIL)`, `fails("TRYAGAIN")` |
+//! | find a node or a key | `node.key()`, `cluster::owner(key)`, `cluster::replica(key)` |
+//! | change the cluster | `cluster::join()`, `node.drain()`, `cluster::config_set` |
+//! | cause a fault | `kill`, `restart`, `pause`, `resume`, `isolate`, `partition_from` or `hang_disk` of a node; all but the last also of `NAMENODE`; `cluster::heal()` |
+//! | cause a fault between two messages | `Trap::set(sender, receiver, "COMMIT")` holds that frame. The scenario then releases it, cuts its connection or leaves that silent. |
+//! | wait for a state | `cluster::settle()`, `node.wait_for_info(field, value)`, `wait_until` |
+//! | keep clients busy meanwhile | `Load::start`, which runs workloads of the seeds and checks their histories at its end |
 
 mod cluster;
 mod connection;

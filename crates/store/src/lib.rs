@@ -13,6 +13,21 @@
 //! - Only this crate uses DashMap and `unsafe`: in `allocation` (an owned buffer behind a thin pointer), `bucket` (buckets
 //!   by index), `guard` (data beside a slot's shard), `edit`, `row_page`, `prefetch`, `cpu_cache` and
 //!   `heap` (the allocator).
+//!
+//! # Where to find things
+//!
+//! | subject | files |
+//! |---|---|
+//! | the layout of an entry | `entry.rs`; the collections are in `value/` |
+//! | the slot of a key in each kind of database | `primitives/db.rs` |
+//! | which key is evicted | `primitives/eviction_scorer.rs` compares two entries, and `keyspace/evict.rs` looks for them |
+//! | when expired keys are removed | `slot/expiry.rs` |
+//! | compression | `keyspace/compress.rs` selects the strings, and `entry/compressed.rs` stores them |
+//! | spilled values | `entry/spilled.rs`, `slot/spill.rs` |
+//! | change records for the replicas and the log | `slot/replicate.rs`, `log/change_record.rs` |
+//! | WATCH, and the rollback of a script | `slot/watch.rs`, `slot/undo.rs` |
+//! | the counts behind DBSIZE and INFO | `slot/key_counters.rs` |
+//! | the dump of a slot for a backup | `slot/dump.rs` |
 
 mod entry;
 mod keyspace;

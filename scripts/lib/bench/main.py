@@ -18,8 +18,8 @@ from .results import Results, add_ratios
 DESCRIPTION = """Measures annulet beside Valkey on this machine. Every figure of README.md comes from here.
 
 The servers run on one core and the load generator on the others, so two cores are needed. Nothing is installed, and nothing listens
-beyond loopback. Tables go to stdout as Markdown, progress to stderr. docs/internals/performance.md says what is needed and what the
-figures mean."""
+beyond loopback. Tables go to stdout as Markdown, progress to stderr. docs/benchmarks/README.md says what is needed and how far to
+trust the figures."""
 
 EXAMPLES = """examples:
   scripts/bench --list                                      the benchmarks and their series

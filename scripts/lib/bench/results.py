@@ -1,4 +1,13 @@
-"""The results of benchmarks, as they are kept in a JSON file. docs/internals/performance.md describes the fields."""
+"""The results of benchmarks, as they are kept in a JSON file.
+
+Each benchmark under the key `benchmarks` has `records` and `sessions`.
+
+- A session describes one invocation of scripts/bench: the command, the machine and the versions.
+- A record is the result of one test for one series. A new record replaces the record with the same `identity`, and all others stay.
+- The name of a field ends with its unit: `_us` for microseconds, `_bytes` for bytes, and `_per_s` for a rate per second.
+- A record's `runs` lists the result of every repetition, and its `date` identifies its session.
+- A record's `ratio` is relative to the reference series of the same session, so records from different days can be compared.
+"""
 import json
 import statistics
 

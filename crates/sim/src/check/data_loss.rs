@@ -3,6 +3,18 @@
 //! A slot whose history has forked after the NameNode's store was restored from a backup may lose any write.
 //!
 //! This is the one place that decides which data loss is excused; all other checkers ask [`ExcusedLosses`].
+//!
+//! | setup | excused loss |
+//! |---|---|
+//! | no replicas | A slot without unevictable keys becomes empty after a fault has affected its owner. |
+//! | no data directories | A slot becomes empty after every node with a copy has crashed, or was given up with `FORGET`. |
+//! | async mode | A failover takes a slot back to an earlier state. |
+//! | `fsync everysec` | A power loss takes the last two seconds of a slot's writes, unless an in-sync copy has kept its power. |
+//! | a failed disk | A kill or a power loss takes writes that were not acknowledged, although a read has seen them. |
+//! | a restored store | The NameNode empties a slot, or gives it to a node whose copy is outdated. The slot has then *forked*. |
+//!
+//! In such a slot, the histories of objects are checked up to the loss, and plain registers and evictable keys are not checked. A run prints
+//! in how many slots a loss was excused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,13 @@
 //! Gray failures: a part of the network or of a node fails, and the rest goes on working.
+//!
+//! On Linux, one thread can hang while the others send heartbeats and renew leases. The node then looks healthy and does not serve, and its
+//! stuck thread later goes on with an outdated view. `StuckWorkers` and `StuckNameNode` do this.
+//!
+//! A NAT gateway or one bad path of several can break some connections between two hosts, and spare the others. Probes then succeed, and new
+//! messages overtake old ones by many seconds without any failover. `BlackHole` does this.
+//!
+//! The partitions drop packets as a firewall does, so the bytes of old connections may arrive seconds after new connections work again. The
+//! clients work until the last of these bytes have arrived.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Kills and power losses of nodes with data directories, and the faults of their disks.
+//!
+//! A disk fills, fails or stalls, and a failed sync drops its pages, as on Linux. A power loss keeps a random part of the unsynced sectors and
+//! names. Kills and power losses hit one host or all, also between any two operations on the disk, and during recovery.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! The operator acts only where the product may need one: after the NameNode's store was restored from a backup, and when the nodes are
 //! full. Every other cluster has to settle by itself (I25).
+//!
+//! After a restored backup, the operator deletes a stale store, restarts a diverged node without its data, and forgets a node that has left.
+//! If full nodes do not settle, the operator raises `maxmemory`. A run counts these actions.
 
 use std::cell::RefCell;
 use std::rc::Rc;
