@@ -2,6 +2,7 @@
 //!
 //! A message is one RESP array of two bulk strings, a verb and a JSON body: `["HEARTBEAT", "{...}"]`. The DataNode
 //! opens the connection, its first message is REGISTER, and the link stays open for both directions.
+//! An unknown verb or a malformed body closes the link. Unknown fields are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -115,7 +116,8 @@ pub struct Registration {
     pub is_suspended: bool,
     /// Topology version that the node has applied; 0 for a fresh process.
     pub version: u64,
-    /// The latest decisions that the node knows of, for all slots; empty for a fresh process (R10).
+    /// The latest decisions that the node knows of, for all slots; empty for a fresh process (R10). Until its first
+    /// configuration, a node with a data directory reports the topology from its disk.
     #[serde(default)]
     pub known: Vec<SlotsConfig>,
     /// The members of that version (R10).
@@ -258,8 +260,10 @@ pub struct Config {
     /// Generation of the NameNode that sends it.
     pub generation: Generation,
     /// Random number of the NameNode's start: two that start from copies of one store have the same generation.
+    /// A node refuses a configuration of its own generation from another instance.
     pub instance: u64,
     /// `None` for a complete configuration. Else this one contains the changes after that version.
+    /// A node that has not reached that version closes the link and registers again.
     pub from_version: Option<u64>,
     /// The topology version after the configuration is applied.
     pub version: u64,
@@ -321,7 +325,7 @@ pub enum AbortCause {
 pub enum ToNameNode {
     /// `REGISTER`: opens the link.
     Register(Registration),
-    /// `HEARTBEAT`: the node is running.
+    /// `HEARTBEAT`: the node is running. It is sent every `heartbeat_ms`, and at once after a CONFIG was applied.
     Heartbeat {
         /// Counts from 1 on each link; returned in the grant.
         sequence: u64,
@@ -351,6 +355,8 @@ pub enum ToNameNode {
     },
     /// `QUERY`: the node is in doubt about these slots, or has aborted their migration after the freeze. The answer is a
     /// CONFIG with a higher epoch.
+    ///
+    /// That epoch makes the target drop its import, even if the NameNode has restarted and does not know the attempt.
     Query {
         /// The attempt.
         attempt: AttemptId,
@@ -377,7 +383,8 @@ pub enum ToNameNode {
         number: u64,
         /// Names and values.
         settings: BTreeMap<String, String>,
-        /// The version of the setting `acl` or `functions` from which a new value of it was derived.
+        /// The version from which the new value of a [versioned](crate::settings::VERSIONED) setting was derived. The change
+        /// is refused if that setting has changed since.
         base_version: u64,
     },
     /// `RESTORED_COPIES`: the answer to `LIST_RESTORED`.
@@ -417,6 +424,7 @@ pub enum ToNode {
     #[serde(rename = "MOVE")]
     Migrate(MigrationOrder),
     /// `GRANT`: answer to a heartbeat, which renews the node's [lease](crate::node_lease).
+    /// It also confirms the [protected slots](crate::protection) of that heartbeat.
     Grant {
         /// The number of the heartbeat; 0 in a keepalive of a NameNode that waits for its disk.
         sequence: u64,
@@ -456,14 +464,19 @@ pub enum ToNode {
         refused: Option<String>,
     },
     /// `LIST_RESTORED`: asks which copies from disk the node still has as it has reported them; answered by `RESTORED_COPIES`.
+    ///
+    /// An owner may have attached some copies and written to them. So the NameNode asks after a reconnect and whenever a
+    /// member is gone, and compares no version of the node's copies until it has the answer.
     #[serde(with = "wire::empty_body")]
     ListRestored,
     /// `DISCARD`: other nodes serve these slots, so the node's copies from disk are of no use.
+    /// The node keeps each copy among its [stale replicas](Load::stale_replicas) until the slot has its replicas again.
     Discard {
         /// The slots.
         slots: SlotSet,
     },
     /// `DRAINED`: the node has no slots any more, and every other member knows it. It may stop. This also ends a handover.
+    /// If the node and other members have data directories, one of those members has also synced that topology.
     #[serde(with = "wire::empty_body")]
     Drained,
 }

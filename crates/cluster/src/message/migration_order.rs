@@ -25,7 +25,7 @@ pub struct MigrationOrder {
 }
 
 /// The memory that the target of a migration may use. It works out the bytes itself, because its limit may have changed since its last
-/// heartbeat.
+/// heartbeat. The limit includes a writable spill file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ImportRoom {
@@ -37,7 +37,7 @@ pub enum ImportRoom {
     /// Its whole limit, also for a replica.
     Whole,
     /// As much as its machine can safely spare, up to twice its limit, even if its spill file is unwritable. The slots would be lost
-    /// otherwise.
+    /// otherwise, because the owner and all replicas of a slot are stopping.
     Urgent,
 }
 

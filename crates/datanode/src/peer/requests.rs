@@ -2,8 +2,9 @@
 //!
 //! A request is a serde type that implements [`PeerRequest`]. A node sends it with [`Peers`] to one member, to several members, or to the
 //! owners of some slots. The request travels in a `CALL` frame, and its response comes back in an `ANSWER` frame.
+//! A request that fails is answered by a `RES` frame with the error. An unknown name or a malformed body closes the link.
 //!
-//! To add a request, implement the trait, list the type in `peer/server/calls.rs`, and describe it in docs/internals/protocol.md.
+//! To add a request, implement the trait, and list the type in `peer/server/calls.rs`.
 //!
 //! [`probe`] and [`activity`] are different. Other programs send these two queries without a handshake, so they are plain RESP.
 

@@ -13,12 +13,20 @@
 //! | `SCRIPT script` | source | a script that clients may name by its SHA1 |
 //! | `LEARN attempt kind room evictable (epoch:slots sizes)...` | source | an export of these slots begins |
 //! | `LEARNING (slot term sequence)...` or `REFUSED cause reason` | target | the target is ready for the import and has these copies from its disk, or refuses it |
-//! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
+//! | `DATA (slot effects)...` | source | what the slots hold and what has changed, in order; a slot without keys has none |
 //! | `MARK number` | source | asks the target to confirm everything up to here |
 //! | `MARKED number` | target | everything before that mark is applied |
+//! | `WATCHED slot watchers` | source | the keys of the slot that transactions watch; it precedes FIN |
 //! | `FIN slot keys sequence digest` | source | the slot is complete and frozen |
 //! | `READY attempt id inc digest` or `REFUSED cause reason` | target | every slot of the batch agrees with its FIN, or one does not |
 //! | `CANCEL` | source | forget the batch |
+//!
+//! A source sends each script to each target once, before LEARN. A target refuses a slot that it owns, knows at a higher epoch, or
+//! receives under a later attempt. REFUSED may come at any time, and the target then ignores the rest of the batch. A connection that
+//! closes before READY cancels the batch. After READY, the imported slots wait for a configuration.
+//!
+//! The source freezes its slots only when little is left that the target has not marked. A switchover has no DATA, and its FINs follow
+//! the last acknowledgement of the replication stream.
 
 mod backpressure;
 mod error;

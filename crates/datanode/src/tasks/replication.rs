@@ -7,8 +7,8 @@
 //! |---|---|---|
 //! | `RECORDS header bytes` | owner | the stream's bytes from an offset on, which may end within a record; none while there are no changes |
 //! | `ACK header` | replica | all whole records up to an offset are applied, and the lease is granted |
-//! | `TAIL now records` | replica | to another replica after a failover: the last records of the former owner |
-//! | `LEASE header` | both | on a second connection: asks for a [lease](leases), and grants it |
+//! | `TAIL records` | replica | to another replica after a failover: the last records of the former owner |
+//! | `LEASE header` | both | on a second connection: asks for a [lease](leases), and grants it; a refusal closes the connection |
 //!
 //! The owner keeps what is not acknowledged, and repeats it on a new connection. The replica drops the bytes that it has already.
 

@@ -10,7 +10,10 @@
 //! ```
 //!
 //! An effect is a result, not a command: applied to equal entries it gives equal entries at any time. Deadlines are
-//! Unix times.
+//! Unix times in milliseconds. Numbers of a fixed size are little endian, and LEB128 is valid only in its shortest form.
+//!
+//! An export sends a long string as a `Put` with its first segment, a `Reserve`, and an `Append` for each further segment. It sends
+//! a large collection as several edits. Other effects may come between these parts.
 
 use crate::log::TransactionId;
 use crate::primitives::access_stats::AccessStats;

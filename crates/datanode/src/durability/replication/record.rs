@@ -7,6 +7,7 @@
 //! ```
 //!
 //! All numbers are LEB128. The annotation is empty or a [deduplication record](crate::durability::dedup).
+//! An `attach` record begins a term, if the replica has the base version. A replica applies a `slow` record on a background thread.
 
 use annulet_cluster::replication::SlotVersion;
 use annulet_ring::{Epoch, Slot};

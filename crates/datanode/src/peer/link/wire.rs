@@ -1,4 +1,4 @@
-//! The frames that two nodes exchange on a peer link. docs/internals/protocol.md shows each frame with an example.
+//! The frames that two nodes exchange on a peer link.
 //!
 //! A frame is a RESP array of bulk strings. Only the two most frequent frames, `FWD` and `RES`, have a [binary header](forward) instead.
 //! The *sender* is the node that has opened the connection, and the *receiver* is the other node.
@@ -25,6 +25,14 @@
 //! | `TIME ms` | both | says when the next requests were sent, or corrects the sender's [clock](super::expiry) |
 //! | `PART id left bytes` | both | carries a [fragment](super::fragments) of a long frame |
 //! | `DROP id` | sender | says that the answer to a request is no longer needed |
+//!
+//! The sender never uses an `id` twice on one connection, and the answers to different requests come in any order. If the connection
+//! breaks, a request that was sent and not answered may have run.
+//!
+//! - In `UNACKED`, `may-fail-over` is 0 if a replica has failed and the owner stays. The sender then waits for no failover.
+//! - After `LARGE`, no later command of the frame has run. The receiver drops a parked answer when the connection ends.
+//! - A receiver sends `GOAWAY` when it has closed its log and is about to exit. It answers waiting commands as not run, and the sender
+//!   ends its `BLOCK` requests with `DROP`.
 
 pub(crate) mod blocking;
 pub(crate) mod dedup;
@@ -229,7 +237,8 @@ impl<'a> AnswerFrame<'a> {
     }
 }
 
-/// A `DELAY` message, which says why the next answer to a batch of forwarded commands or to a `CALL` is late.
+/// A `DELAY` message, which says why the next answer to a batch of forwarded commands or to a `CALL` is late. It may be repeated, and
+/// serves only the statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DelayFrame {
     /// The id of the request.

@@ -1,4 +1,14 @@
 //! The MESSAGES frame of the peer link, and its acknowledgement.
+//!
+//! ```text
+//! frame  = MESSAGES id session sequence version through publishing lost skipped record...
+//! record = tag number name text       unused arguments are empty
+//! ```
+//!
+//! The tag `R` begins a snapshot, and `B` is a barrier. `S` with an index into [`KINDS`] sets a number of subscribers.
+//! `M` with the index of a [`DeliveryScope`] is a message.
+//!
+//! The answer is an `ANSWER` frame with an [`Acknowledgement`]. Its body is empty if the sender is not a known member.
 
 use std::borrow::Cow;
 use std::sync::Arc;

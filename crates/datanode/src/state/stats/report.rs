@@ -277,7 +277,19 @@ impl CallReport {
         }
     }
 
-    /// Appends the report to the reply in `out`, for another node. docs/internals/protocol.md has the format.
+    /// Appends the report to the reply in `out`, for another node.
+    ///
+    /// ```text
+    /// report    = nanos weight rejected hits:2 misses:2 blocked-micros:4 nested... length:4
+    /// nested    = count | slow | denial | monitored | read-keys
+    /// count     = name:word error-code:word nanos weight rejected calls      the name - stands for a script's own errors
+    /// slow      = "":word micros arguments argument:word...
+    /// denial    = "!":word reason:1 object:word
+    /// monitored = "+":word in-script length text
+    /// read-keys = "?":word bytes keys (length key)...
+    /// ```
+    ///
+    /// Numbers are little endian, and have 8 bytes unless a size is given. A word follows its length in one byte.
     pub(crate) fn append_to(&self, out: &mut BytesMut) {
         let start = out.len();
         let put_numbers =

@@ -24,6 +24,8 @@ pub(super) struct SlotOffer {
 }
 
 /// `LEARN attempt kind room evictable (epoch:slots sizes)...`
+///
+/// `sizes` has two little-endian numbers of 64 bits for each slot of its group: the keys and the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
@@ -150,6 +152,8 @@ impl DataFrame {
 }
 
 /// `WATCHED slot changes`
+///
+/// Each watcher is the code of its database (1 byte), the length of its key (32 bits, little endian), the key, and its token.
 pub(super) fn encode_watched(slot: Slot, changes: &[u8], out: &mut BytesMut) {
     write_request(out, [b"WATCHED".as_slice(), slot.to_string().as_bytes(), changes]);
 }
@@ -170,6 +174,7 @@ pub(super) struct FinFrame {
     pub(super) keys: u64,
     /// The number of the slot's latest effect, that is the latest change of its entries.
     pub(super) sequence: u64,
+    /// The digest of the slot's effects in all DATA frames, and of its watchers.
     pub(super) digest: Digest,
 }
 
@@ -228,6 +233,8 @@ pub(super) fn encode_mark(verb: &str, mark: u64, out: &mut BytesMut) {
 }
 
 /// `READY attempt id inc digest`
+///
+/// The digest covers all FIN frames of the batch, in their order.
 pub(super) fn encode_ready(promise: &ImportReceipt, out: &mut BytesMut) {
     let ImportReceipt { attempt, target, digest } = promise;
     let words = [attempt.to_string(), target.id.to_string(), target.inc.to_string()];

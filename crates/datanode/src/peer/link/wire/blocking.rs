@@ -15,6 +15,8 @@ use crate::util::parse::number;
 
 /// A `BLOCK` message, which forwards a blocking command such as BLPOP to the node that owns its keys. The command waits there until
 /// one of the keys has an element.
+///
+/// The answer is an `ANSWER` frame. While the command waits, the receiving node sends an empty part of it every 4 s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlockRequest<'a> {
     pub(crate) id: u64,
@@ -101,7 +103,8 @@ impl<'a> BlockRequest<'a> {
 }
 
 /// Encodes the outcome of a forwarded blocking command, for the answer to the client's node. The first byte says which kind of outcome
-/// follows. A reply is not copied.
+/// follows: `=` precedes the reply and its report, `-` means that the command has not run, and `+` precedes another request that the
+/// client's node has to run instead. A reply is not copied.
 pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> [Bytes; 3] {
     let mut rest = BytesMut::new();
     let (kind, reply) = match outcome {

@@ -8,6 +8,9 @@
 //! FWD resp:1 db:1 generation:1 count:2 ids-length:2 requests-length:4 budget-ms:4 window:4 priority:1 index:1 id:8 topology:8 tracker:8   requests   ids or step   duplicates
 //! RES count:2 id:8 tick:8   cell:4 for each command   replies
 //! ```
+//!
+//! The commands of a frame run in their order. A command that cannot run delays only the later ones on its slot, so several `RES` may
+//! answer one `FWD`. A cell is a signed number: the length of a reply if it is positive, and otherwise the code of a [`ForwardResult`].
 
 use annulet_resp::Version;
 use annulet_store::Db;
@@ -75,7 +78,7 @@ pub(crate) struct ForwardRequest<'a> {
     pub(crate) topology: u64,
     /// The number of commands in `requests`.
     pub(crate) count: u32,
-    /// The commands in RESP, one after the other.
+    /// The commands in RESP, one after the other. Each has its keys in one slot, unless it is alone in its frame or part of a step.
     pub(crate) requests: &'a [u8],
     /// The encoded [ids](dedup) of the commands. The owner uses them to recognize retries of commands that have
     /// already run. Empty if the commands will not be retried.
@@ -192,7 +195,7 @@ pub(crate) enum ForwardResult<'a> {
     /// migration.
     Stalled(Stall),
     /// The command did not run, because earlier commands of the same batch have used up the window or the limit on running time.
-    /// The command can be sent again at once.
+    /// It may also be behind the fence of a retry (R18). The command can be sent again at once.
     Again,
     /// The command did not run. Too many commands were waiting at the receiving node, that node had no room for the reply, or the network
     /// delayed this command for too long.
