@@ -18,7 +18,7 @@ DOWNLOADS = TARGET / "peers"
 PACKAGES = {"valkey": "valkey-server=9.1.0", "redis": "redis-server=8.8.0"}
 # The versions whose replies the checks know.
 VERSIONS = {"valkey": "9", "redis": "8", "redis7": "7.0"}
-# The commit that this one has to work beside (docs/decisions/0067). Each release moves it to its own tag.
+# The commit that this one has to work beside (docs/internals/namenode.md#versions). Each release moves it to its own tag.
 # Until the first release, it is the commit at which the protocol and the formats were frozen.
 PREVIOUS_RELEASE = "535df653"
 

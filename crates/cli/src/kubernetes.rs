@@ -1,4 +1,5 @@
-//! Asks the Kubernetes API whether this pod is being removed by a scale-down, or will return (docs/decisions/0068).
+//! Asks the Kubernetes API whether this pod is being removed by a scale-down, or will return
+//! (docs/internals/configuration.md#the-helm-chart).
 
 use std::time::Duration;
 

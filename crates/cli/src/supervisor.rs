@@ -1,4 +1,4 @@
-//! The parts of `annulet server`, which runs all processes of one machine (docs/decisions/0100).
+//! The parts of `annulet server`, which runs all processes of one machine (docs/internals/configuration.md#annulet-server).
 //!
 //! - [`machine`] finds this machine among the hosts, and derives the command lines of its DataNode and its NameNode.
 //! - [`child`] runs one process, and starts it again.

@@ -1,4 +1,4 @@
-//! What `backup`, `restore`, `import` and `export` share. They are clients of one DataNode (docs/decisions/0057).
+//! What `backup`, `restore`, `import` and `export` share. They are clients of one DataNode (docs/internals/persistence.md).
 
 pub(crate) mod all_slots;
 pub(crate) mod aof;

@@ -1,4 +1,4 @@
-//! Explains the cache: what takes its memory, why reads miss, and what another node would gain (decision 0103).
+//! Explains the cache: what takes its memory, why reads miss, and what another node would gain (docs/internals/observability.md).
 //!
 //! Each DataNode answers `ANALYSIS` with a [`NodeAnalysis`]. [`Analysis::merge`] makes one document of these answers, which
 //! `annulet analyze` and the dashboard show. Ratios and shares are fractions from 0 to 1, and `None` means that a figure is unknown.

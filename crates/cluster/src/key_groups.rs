@@ -1,4 +1,4 @@
-//! Key groups: the keys of a sharded database that lie together in the database's own slot (R43, docs/decisions/0109).
+//! Key groups: the keys of a sharded database that lie together in the database's own slot (R43, docs/internals/databases.md#key-groups).
 //!
 //! The patterns of all groups are one setting of the cluster. A [switch](crate::sharding) changes them, and copies only the keys whose
 //! slot changes. An operator asks for such a change, or the NameNode learns it from [samples](GroupSamples).

@@ -59,7 +59,8 @@
 //! 11. **A returns.** A registers again, and is refused with [`Refusal::DeclaredDead`]. It drops its keys and joins as a new node.
 //!
 //! Step 5 goes differently if a slot has no replica that answers. If the cluster uses replicas, or A has a data directory, the slot
-//! waits for a copy to return, and A stays a member. Otherwise the slot is given to another node, empty.
+//! waits for a copy to return, and A stays a member. Otherwise the slot is given to another node, empty, unless A may
+//! still run and the slot is [protected](protection).
 //!
 //! # What always holds
 //!

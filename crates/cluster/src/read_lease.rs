@@ -1,4 +1,5 @@
-//! The rules of read leases, which keep the near caches of other nodes consistent (R28, R29, decision 0086).
+//! The rules of read leases, which keep the near caches of other nodes consistent (R28, R29,
+//! docs/internals/client-features.md#the-near-cache).
 //!
 //! A *read lease* is an owner's promise that a key does not change for a short time. The node that gets it is the *holder*, and
 //! answers repetitions of one read from its near cache meanwhile. Before the owner changes the key, it *recalls* the key's leases. It then

@@ -1,6 +1,7 @@
 //! Tests that this release still reads and writes the recorded JSON of control messages and of stored decisions.
 //!
-//! A recorded decision must never change, and a message only with the protocol version. Optional fields may be added (decision 0067).
+//! A recorded decision must never change, and a message only with the protocol version. Optional fields may be added
+//! (docs/internals/namenode.md#versions).
 
 use serde_json::Value;
 

@@ -145,7 +145,7 @@ impl Settings {
     }
 
     /// Returns whether a command is known to have changed a setting after this topology version. Only such a value overrides the
-    /// explicit value of a process that has started at that version (docs/decisions/0079).
+    /// explicit value of a process that has started at that version (docs/internals/configuration.md#settings).
     pub fn is_set_after(&self, name: &str, version: u64) -> bool {
         self.0.get(name).is_some_and(|setting| setting.version > version && !setting.is_recovered)
     }

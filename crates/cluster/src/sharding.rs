@@ -1,4 +1,5 @@
-//! The modes of the databases, and the rules by which a running cluster switches one of them (R30, docs/decisions/0089).
+//! The modes of the databases, and the rules by which a running cluster switches one of them (R30,
+//! docs/internals/databases.md#switching-the-mode).
 //!
 //! The store keeps the keys of a sharded database apart from those of the unsharded database with the same number. Clients reach the
 //! keys of the database's current mode, and the keys of the other mode are *hidden*. A switch copies the keys into the other mode, and

@@ -5,7 +5,7 @@
 //! steps do not know each other. A write that finds no free memory [makes room itself](write_room).
 //!
 //! The sharded and the unsharded databases share the limit. Each kind has its own policy, and a reserve that the other cannot
-//! take (decision 0045).
+//! take (docs/internals/memory.md#a-full-node).
 
 pub(crate) mod access_reports;
 pub(crate) mod analysis;

@@ -1,4 +1,4 @@
-//! The port for clients that are configured for Redis Sentinel (docs/guides/sentinel.md, docs/decisions/0081).
+//! The port for clients that are configured for Redis Sentinel (docs/guides/sentinel.md, docs/internals/client-features.md#sentinel).
 //!
 //! A client asks for the address of "the master", and gets that of a live node. Nothing is elected here. The answers follow
 //! from what the NameNode has published.

@@ -1,4 +1,4 @@
-//! The spill file: values by id in an SQLite database (decision 0060).
+//! The spill file: values by id in an SQLite database (docs/internals/memory.md#spilling).
 //!
 //! It is scratch space, so it is never synced, and is replaced at every start. One connection writes. Each reader has a connection of
 //! its own, and with SQLite's write-ahead log waits for no writer. Every value ends with a CRC-32 of its id and its bytes.

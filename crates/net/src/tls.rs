@@ -1,4 +1,4 @@
-//! TLS for servers and clients, with certificates that are reloaded when their files change (docs/decisions/0061).
+//! TLS for servers and clients, with certificates that are reloaded when their files change (docs/internals/configuration.md#tls).
 //!
 //! A process loads one [`TlsContext`]. It turns a TCP connection into a [`Stream`] with [`TlsContext::connect`], or with the
 //! [`TlsAcceptor`] of a port. The default context has no TLS and passes connections through, so callers have one code path.

@@ -1,4 +1,5 @@
-//! Adds write barriers to the bytecode of a library, by which `library_state.lua` notices what a call changes (docs/decisions/0063).
+//! Adds write barriers to the bytecode of a library, by which `library_state.lua` notices what a call changes
+//! (docs/internals/transactions.md#functions).
 //!
 //! | place | added code |
 //! |---|---|

@@ -1,4 +1,5 @@
--- Notices and undoes what a call changes in the state of its library (docs/decisions/0063). Receives our Rust functions.
+-- Notices and undoes what a call changes in the state of its library (docs/internals/transactions.md#functions). Receives our Rust
+-- functions.
 --
 -- The state is all that the registered functions can reach once the top level has run. Write barriers report each change before it
 -- happens, so the work of a call follows from what it writes and not from the size of the library. barriers.rs adds them to the bytecode.

@@ -60,7 +60,9 @@ class CommandLine(unittest.TestCase):
 
 class Sweep(unittest.TestCase):
     def test_each_command_has_a_load_or_a_reason_to_have_none(self):
-        rows = re.findall(r"^\| ([A-Z][^|,]*) \| (?!\*No\.)", (ROOT / "docs/reference/commands.md").read_text(), re.MULTILINE)
+        page = (ROOT / "docs/reference/commands.md").read_text()
+        rows = re.findall(r"^\| ([A-Z][^|,]*) \| (?!\*No\.)", page, re.MULTILINE)
+        rows += [name.strip() for names in re.findall(r"^annulet has ([A-Z][^.]*)\.$", page, re.MULTILINE) for name in names.split(",")]
         covered = {" ".join(words[:length]) for load in sweep_data.loads() for words in load.templates for length in (1, 2)}
         excused = sweep_data.commands_without_load()
         self.assertGreater(len(rows), 300)

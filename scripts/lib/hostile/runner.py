@@ -20,7 +20,8 @@ REPLACED_SECONDS_MAX = 10
 SETTLED_SECONDS_MAX = 60
 STOPPED_SECONDS_MAX = 5
 LOOK_SECONDS = 0.1
-# Buffers do not count towards maxmemory (decision 0075). Beside its keys, a process may take 110 % of maxmemory, and this much more.
+# Buffers do not count towards maxmemory (docs/internals/memory.md#buffers). Beside its keys, a process may take 110 % of maxmemory, and
+# this much more.
 EMPTY_NODE_MIB = 64
 # So much more than its bound a process may take before the trial ends for the sake of the machine.
 MEMORY_EMERGENCY = 2.5

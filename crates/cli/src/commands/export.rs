@@ -1,7 +1,7 @@
 //! `annulet export`: copies a running cluster to a Redis, a Valkey or another annulet, and follows its writes until Ctrl-C.
 //!
 //! An *attempt* empties the target, copies every key, and copies a key again whenever CLIENT TRACKING reports a change. It ends as
-//! soon as either side may have lost something, and the next attempt begins (docs/decisions/0099).
+//! soon as either side may have lost something, and the next attempt begins (docs/internals/persistence.md#export).
 
 mod attempt;
 mod changes;

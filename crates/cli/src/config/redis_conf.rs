@@ -1,4 +1,5 @@
-//! Translates the configuration file and the flags of Redis or Valkey into the settings of a DataNode (docs/decisions/0093).
+//! Translates the configuration file and the flags of Redis or Valkey into the settings of a DataNode
+//! (docs/internals/configuration.md#redisconf).
 //!
 //! No directive is dropped silently. It takes effect, or it is listed as having no effect, or it stops the start.
 

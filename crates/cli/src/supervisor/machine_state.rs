@@ -316,7 +316,7 @@ pub(crate) async fn describe_machines(cluster: &ClusterConfig) -> String {
 mod tests {
     use super::*;
 
-    /// The proofs were computed with Python's `hmac`. They must never change (docs/decisions/0067).
+    /// The proofs were computed with Python's `hmac`. They must never change (docs/internals/namenode.md#versions).
     #[test]
     fn a_machine_of_the_first_release_is_understood() {
         let secret = Secret::new("0123456789abcdef").expect("a secret");

@@ -1,4 +1,4 @@
-//! This release starts from the data directories that earlier ones have written (docs/decisions/0067).
+//! This release starts from the data directories that earlier ones have written (docs/internals/namenode.md#versions).
 //!
 //! An archive has the NameNode's store, and the snapshots and logs of two DataNodes. It must never be replaced, and neither may the
 //! commands in `recorded_data/0.1.0.txt`. A new format gets a further archive.

@@ -1,4 +1,4 @@
-//! The planner: one pure function that says where each slot should be, and why (decision 0097).
+//! The planner: one pure function that says where each slot should be, and why (docs/internals/migration.md#the-planner).
 //!
 //! A slot migrates for the first of these reasons that applies to it. A node also starts its migrations in this order.
 //!

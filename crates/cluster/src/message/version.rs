@@ -1,4 +1,4 @@
-//! The version of the protocol between nodes, and its check. The rules for changes are in docs/decisions/0067.
+//! The version of the protocol between nodes, and its check. The rules for changes are in docs/internals/namenode.md#versions.
 
 use serde::Deserialize;
 

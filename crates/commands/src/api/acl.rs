@@ -1,4 +1,4 @@
-//! Access control lists: users, their passwords and their permissions (docs/decisions/0062).
+//! Access control lists: users, their passwords and their permissions (docs/internals/configuration.md#users).
 //!
 //! [`Users`] is an immutable snapshot, which a change replaces. A [`User`] may run a request if one of its selectors allows the
 //! command with all of its keys and channels. The client's node checks that. The commands of a script are checked where it runs,

@@ -13,10 +13,10 @@ This page lists every command of Redis 7.2, and the commands that later versions
 support a command, the table says *No* and gives the reason. The commands of modules, such as JSON, search and Bloom filters, are
 [not available](limits.md#what-is-missing).
 
-[Limits](limits.md#differences-from-a-single-redis) lists the differences from Redis.
+`COMMAND DOCS` describes each command, and [Limits](limits.md#differences-from-a-single-redis) lists the differences from Redis.
 
 Each node has a client port (7001) for ordinary clients, and a cluster port (7101) for Redis Cluster clients.
-CLUSTER and ASKING work only on the cluster port. The client port refuses them, as a standalone Redis server does.
+The client port refuses ASKING and most subcommands of CLUSTER, as a standalone Redis server does.
 Commands such as CLUSTER MEET and CLUSTER SETSLOT are refused on both ports, because the [NameNode](glossary.md) assigns slots and
 replicas automatically.
 
@@ -43,23 +43,41 @@ const GROUPS: [(&str, &str); 16] = [
     ("server", "Server"),
 ];
 
+/// The groups whose commands often mean something else in a cluster, so that each of them is described.
+const DESCRIBED_GROUPS: [&str; 3] = ["scripting", "cluster", "server"];
+/// How the row of a command that annulet lacks begins.
+const UNSUPPORTED: &str = "*No.*";
+/// The number of commands in one line of a list.
+const NAMES_PER_LINE: usize = 10;
+
 /// Returns the text of the page.
 pub(crate) fn text() -> String {
     let all: Vec<Facts> = Facts::all_of_redis().collect();
     let mut page = HEAD.to_owned();
     for (group, heading) in GROUPS {
-        let mut rows: Vec<(String, String)> = all
-            .iter()
-            .filter(|facts| facts.group == group)
-            .map(|facts| (facts.name.clone(), status(&facts.name)))
-            .collect();
+        let names = all.iter().filter(|facts| facts.group == group).map(|facts| &*facts.name);
+        let is_plain = |name: &&str| {
+            !DESCRIBED_GROUPS.contains(&group) && !status(name).starts_with(UNSUPPORTED)
+        };
+        let (mut plain, others): (Vec<&str>, Vec<&str>) = names.partition(is_plain);
+        plain.sort_unstable();
+        let mut rows = Vec::from_iter(others.into_iter().map(|name| (name, status(name))));
         let own = TABLE.iter().filter(|spec| spec.group.name() == group);
         let own = own.filter(|spec| all.iter().all(|facts| facts.name != spec.name));
-        rows.extend(own.map(|spec| (spec.name.to_owned(), described(spec))));
+        rows.extend(own.map(|spec| (spec.name, described(spec))));
         rows.sort();
-        page += &format!("\n## {heading}\n\n| command | |\n|---|---|\n");
+        let shown = |name: &str| name.replace('|', " ").to_ascii_uppercase();
+        page += &format!("\n## {heading}\n");
+        if !plain.is_empty() {
+            let line = |names: &[&str]| Vec::from_iter(names.iter().map(|it| shown(it))).join(", ");
+            let lines = Vec::from_iter(plain.chunks(NAMES_PER_LINE).map(line));
+            page += &format!("\nannulet has {}.\n", lines.join(",\n"));
+        }
+        if !rows.is_empty() {
+            page += "\n| command | |\n|---|---|\n";
+        }
         for (name, status) in rows {
-            page += &format!("| {} | {status} |\n", name.replace('|', " ").to_ascii_uppercase());
+            page += &format!("| {} | {status} |\n", shown(name));
         }
     }
     page + &later_versions()
@@ -88,7 +106,7 @@ fn later_versions() -> String {
     }
     let mut rows: Vec<String> = by_reason
         .iter()
-        .map(|(reason, names)| format!("| {} | *No.* {reason} |\n", names.join(", ")))
+        .map(|(reason, names)| format!("| {} | {UNSUPPORTED} {reason} |\n", names.join(", ")))
         .collect();
     rows.sort();
     "\n## Other commands of Redis 8.8 and Valkey 9.1\n\n| command | |\n|---|---|\n".to_owned()
@@ -101,7 +119,7 @@ fn status(name: &str) -> String {
     match (TABLE.iter().find(|spec| spec.name == name), reason) {
         (Some(spec), None) => described(spec),
         (Some(_), Some(_)) => panic!("{name} exists: take it out of table/unsupported.rs"),
-        (None, Some(reason)) => format!("*No.* {reason}"),
+        (None, Some(reason)) => format!("{UNSUPPORTED} {reason}"),
         (None, None) => {
             panic!("{name} is missing: build it, or give the reason in table/unsupported.rs")
         }

@@ -1,4 +1,4 @@
-//! Appends advice to `-OOM` errors, if one command would make room (docs/decisions/0091).
+//! Appends advice to `-OOM` errors, if one command would make room (docs/internals/databases.md#large-databases).
 
 use annulet_resp::Error;
 use annulet_store::Db;

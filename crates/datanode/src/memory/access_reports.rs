@@ -2,7 +2,8 @@
 //!
 //! A background sweep visits the slots that this node owns, and records the statistics of the keys that were accessed since the pass
 //! before. It takes about a hundredth of a core, so a pass over ten million keys takes a minute, or six if most of them were read.
-//! A cache of that size usually keeps its keys for far longer, so the delay hardly changes which of them are evicted (decision 0078).
+//! A cache of that size usually keeps its keys for far longer, so the delay hardly changes which of them are evicted
+//! (docs/internals/memory.md#eviction).
 
 use std::sync::atomic::Ordering::Relaxed;
 

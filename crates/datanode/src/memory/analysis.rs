@@ -1,4 +1,4 @@
-//! This node's part of `annulet analyze`. It rests on three samples, each of which has a limited size (decision 0103).
+//! This node's part of `annulet analyze`. It rests on three samples, each of which has a limited size (docs/internals/observability.md).
 //!
 //! - The store reports all uses of a few keys. The housekeeping thread feeds them to the [`Forecaster`], which finds the reason for
 //!   each miss and forecasts the hit ratio.

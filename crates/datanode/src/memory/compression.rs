@@ -1,4 +1,5 @@
-//! Compression: near the memory limit, cold strings are compressed before any value is spilled or evicted (decision 0101).
+//! Compression: near the memory limit, cold strings are compressed before any value is spilled or evicted
+//! (docs/internals/memory.md#compression).
 //!
 //! Compression is local to a node. Replicas, migrations and the data directory get plain values, and each node compresses its own.
 //! One thread runs the *passes* of the store's [`Compressor`]. Clients and replication streams never wait for it: if it is too slow,

@@ -26,7 +26,7 @@ impl Level {
     }
 }
 
-/// Each kind of database may grow to this part of the limit, whatever the other kind takes (decision 0045).
+/// Each kind of database may grow to this part of the limit, whatever the other kind takes (docs/internals/memory.md#a-full-node).
 pub(crate) const RESERVE: Level = Level(1, 32);
 /// Entries are defragmented when their holes take this part of the limit.
 pub(crate) const WASTE: Level = Level(1, 10);

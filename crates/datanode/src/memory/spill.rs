@@ -1,4 +1,4 @@
-//! Spilling: near the memory limit, cold values go to disk instead of being evicted (decision 0060).
+//! Spilling: near the memory limit, cold values go to disk instead of being evicted (docs/internals/memory.md#spilling).
 //!
 //! One thread selects values and writes them, and keeps 1/16 of the limit free. Work that needs memory meanwhile waits for it. Only when
 //! spilling is [exhausted](SpillRoom::Exhausted) does the eviction policy apply. Spilling is local to a node: owners, replicas and the

@@ -1,4 +1,4 @@
-//! The lines of MONITOR. The node of a client publishes them, on a channel that pub/sub cannot name (decision 0064).
+//! The lines of MONITOR. The node of a client publishes them, on a channel that pub/sub cannot name (docs/internals/client-features.md).
 
 use annulet_net::clock;
 use annulet_store::Db;

@@ -1,4 +1,4 @@
-//! Decides whether a node's `aclfile` and `requirepass` change the users of the cluster (docs/decisions/0079).
+//! Decides whether a node's `aclfile` and `requirepass` change the users of the cluster (docs/internals/configuration.md#settings).
 //!
 //! A start loads the credentials that the cluster has never seen, and no others. But a start never removes the password of the user
 //! `default`, and a node with `requirepass` never starts without a password.

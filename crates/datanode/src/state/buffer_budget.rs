@@ -1,4 +1,4 @@
-//! The memory that a node may use for buffers, and its division among them (decision 0075).
+//! The memory that a node may use for buffers, and its division among them (docs/internals/memory.md#buffers).
 //!
 //! The budget is the memory of the machine or container that the keys do not use, so it shrinks while the node fills. Each
 //! [`BufferClass`] gets a share of it. The budget only computes limits. The owner of a buffer counts its bytes, and makes writers wait

@@ -2,7 +2,7 @@
 //!
 //! A test encodes a frame, passes it to [`assert_recorded`], and decodes it. That shows that all releases of this version understand each other.
 //! The recorded bytes change only with the version; the names of Rust fields and variants in a line may follow a renaming.
-//! Decision 0067 says how to introduce a new version of the protocol.
+//! docs/internals/namenode.md#versions says how to introduce a new version of the protocol.
 
 use annulet_resp::OwnedArgs;
 use bytes::BytesMut;
@@ -17,7 +17,11 @@ const RECORDING: &str = include_str!("protocol-32.txt");
 pub(crate) fn assert_recorded(name: &str, bytes: &[u8]) {
     let line = format!("{name}: {}", bytes.escape_ascii());
     let recorded = RECORDING.lines().find(|it| it.starts_with(&format!("{name}: ")));
-    assert_eq!(Some(&*line), recorded, "the protocol is frozen; see docs/decisions/0067");
+    assert_eq!(
+        Some(&*line),
+        recorded,
+        "the protocol is frozen; see docs/internals/namenode.md#versions"
+    );
 }
 
 /// Returns the frame that `write` encodes. Panics unless that frame was recorded under this name.

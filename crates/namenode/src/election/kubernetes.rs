@@ -1,4 +1,4 @@
-//! The election in the Kubernetes API (docs/decisions/0080).
+//! The election in the Kubernetes API (docs/internals/namenode.md#in-the-kubernetes-api).
 //!
 //! The leader is the holder of a Lease, and renews it. Kubernetes does not expire a Lease: a stand-by takes it when it has seen no
 //! renewal for the Lease's duration, by its own clock. Every write of the Lease requires the version that was just read.

@@ -1,4 +1,4 @@
-//! The [log](super::log) in Secrets of the Kubernetes API (docs/decisions/0080).
+//! The [log](super::log) in Secrets of the Kubernetes API (docs/internals/namenode.md#in-the-kubernetes-api).
 //!
 //! The API can make a write depend only on the version of the object that it changes. So one Secret, the *head*, is both the commit
 //! point and the fence. It names the leader that may write, has the groups since the last checkpoint, and says where that checkpoint

@@ -153,7 +153,7 @@ fn a_secret_is_long_and_never_shown() {
     assert!(missing.to_string().contains("/nowhere/secret"), "{missing}");
 }
 
-/// The expected values were computed with Python's `hmac`. They must never change (docs/decisions/0067).
+/// The expected values were computed with Python's `hmac`. They must never change (docs/internals/namenode.md#versions).
 #[test]
 fn proofs_and_fingerprints_are_those_of_the_first_release() {
     let key = &secret(TEXT).keys()[0];

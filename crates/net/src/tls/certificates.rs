@@ -21,7 +21,10 @@ use crate::text_file::{self, TextKind};
 const NOT_AFTER_S_MAX: u64 = 253_402_300_799;
 
 /// Returns the cryptographic algorithms for all uses of rustls.
-#[allow(deprecated, reason = "the other provider takes minutes to compile (docs/decisions/0061)")]
+#[allow(
+    deprecated,
+    reason = "the other provider takes minutes to compile (docs/internals/configuration.md#tls)"
+)]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

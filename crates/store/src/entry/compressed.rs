@@ -1,4 +1,5 @@
-//! Compressed strings (decision 0101). Such an entry holds a zstd frame in place of its value, and a counted reference to the
+//! Compressed strings (docs/internals/memory.md#compression). Such an entry holds a zstd frame in place of its value, and a counted
+//! reference to the
 //! [`Dictionary`] of that frame. So every clone of the entry can be read, and the last one frees the dictionary.
 
 use std::borrow::Cow;

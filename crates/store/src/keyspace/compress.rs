@@ -1,4 +1,4 @@
-//! Compression of cold strings (decision 0101). A *pass* visits every slot once, in rounds of about a millisecond.
+//! Compression of cold strings (docs/internals/memory.md#compression). A *pass* visits every slot once, in rounds of about a millisecond.
 //!
 //! A pass begins with a survey of some thousand entries. The survey tells which entries are hot, and gives the [samples](dictionaries)
 //! for a dictionary. Then the pass copies cold strings, compresses them while no slot is locked, and stores the frames of those that

@@ -151,7 +151,7 @@ fn a_key_of_another_slot_is_refused_where_it_stands() {
     assert_eq!((error.offset, contents(&guard.entries()).len()), (offset, 1));
 }
 
-/// These bytes must never change (docs/decisions/0067).
+/// These bytes must never change (docs/internals/namenode.md#versions).
 #[test]
 fn effects_have_the_bytes_of_the_first_release() {
     let db = db(1);

@@ -1,4 +1,4 @@
-//! Collects the names of changed keys, with CLIENT TRACKING in broadcast mode (docs/decisions/0065).
+//! Collects the names of changed keys, with CLIENT TRACKING in broadcast mode (docs/internals/client-features.md#client-tracking).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -187,7 +187,7 @@ pub struct LossTotals {
 pub struct HealthTotals {
     /// Number of members that send heartbeats and have a [problem](HealthProblem).
     pub unhealthy_nodes: usize,
-    /// Number of members that are demoted: 0 or 1.
+    /// Number of members that are demoted.
     pub demoted_nodes: usize,
 }
 

@@ -8,7 +8,7 @@
 //! A node that returns gets its former slots and replicas again. So no other node needs more memory than it had before.
 //!
 //! The absence ends when the node has all of them again, after `replica-rebuild-delay`, or by `annulet forget`. New replicas do not wait
-//! while a member drains, or while `min-replicas-to-write` would refuse writes without them (decision 0077).
+//! while a member drains, or while `min-replicas-to-write` would refuse writes without them (docs/internals/replication.md).
 
 use annulet_ring::{NodeId, Slot, SlotSet};
 

@@ -1,4 +1,5 @@
-//! Placement by load: moves hot slots away from a node that stays much busier than the others (decision 0085).
+//! Placement by load: moves hot slots away from a node that stays much busier than the others
+//! (docs/internals/migration.md#placement-by-load).
 //!
 //! A hot slot is *swapped* for a cold slot of the node that receives it. Every node thus keeps its number of slots, and later plans
 //! have no reason to undo the move. The two moves of a swap are ordinary migrations.

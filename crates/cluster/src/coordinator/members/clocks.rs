@@ -1,4 +1,4 @@
-//! Finds the members whose wall clocks are wrong. The planner moves no slot to or from them (decision 0096).
+//! Finds the members whose wall clocks are wrong. The planner moves no slot to or from them (docs/internals/store.md#deadlines).
 //!
 //! Deadlines are Unix times, which a migration copies unchanged. So a key that moved to a node whose clock is ahead would expire early.
 //! A clock is *wrong* if it is far from the median of the members' clocks. That median may be wrong itself, so no slot moves because of a

@@ -1,4 +1,4 @@
-//! Finds the unsharded database that fills a member (docs/decisions/0091).
+//! Finds the unsharded database that fills a member (docs/internals/databases.md#large-databases).
 
 use crate::coordinator::state::{Cluster, Member};
 

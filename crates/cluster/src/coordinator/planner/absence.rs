@@ -1,4 +1,4 @@
-//! Keeps the slots where they are while a node is away, and gives the node its slots back when it returns (decision 0077).
+//! Keeps the slots where they are while a node is away, and gives the node its slots back when it returns (docs/internals/replication.md).
 
 use std::collections::BTreeSet;
 

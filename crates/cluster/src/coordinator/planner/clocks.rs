@@ -1,4 +1,5 @@
-//! Keeps slots from moving to or from a node with a wrong clock, because their keys would expire at the wrong time (decision 0096).
+//! Keeps slots from moving to or from a node with a wrong clock, because their keys would expire at the wrong time
+//! (docs/internals/store.md#deadlines).
 
 use annulet_ring::{Ring, balance};
 

@@ -1,4 +1,5 @@
-//! Keeps large unsharded databases where they are, unless a new node can relieve one that has several (decision 0092).
+//! Keeps large unsharded databases where they are, unless a new node can relieve one that has several
+//! (docs/internals/databases.md#large-databases).
 //!
 //! Relief goes only from a node that gives slots away to a node that still waits for its share. So a plan for a settled cluster moves
 //! no large database, whatever the sizes are.

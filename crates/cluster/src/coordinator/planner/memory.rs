@@ -1,4 +1,5 @@
-//! Corrects a layout so that every node has memory for the unevictable keys of its slots and of its replicas (decision 0043).
+//! Corrects a layout so that every node has memory for the unevictable keys of its slots and of its replicas
+//! (docs/internals/migration.md#placement-by-memory).
 //!
 //! Sizes come from heartbeats and may be out of date. That is safe: a target checks its memory itself, and refusals
 //! lead to a new plan.

@@ -1,4 +1,5 @@
-//! Client-side caching: turns changes of keys into invalidations for the clients of this node (decision 0065).
+//! Client-side caching: turns changes of keys into invalidations for the clients of this node
+//! (docs/internals/client-features.md#client-tracking).
 //!
 //! A *tracker* is a client that has sent `CLIENT TRACKING ON`. Its node subscribes to the changes of all keys, or of its
 //! prefixes, and remembers what it reads. So the owners of keys keep no state, and a migration moves none. Whenever a change may have

@@ -2,7 +2,7 @@
 //!
 //! Each slot with such commands has a *slot queue*. A command is either in a frame on its way to the slot's owner, or it waits
 //! in the slot queue. It is *settled* when it has been answered, or when it has come back from its frame without having run. The
-//! rules are those of decision 0011:
+//! rules are those of docs/internals/requests.md#the-order-of-commands:
 //!
 //! - The commands of one slot are in at most one frame at a time. A new command may join that frame while it is still being
 //!   filled. Afterwards it waits in the slot queue, even if this node owns the slot by then.

@@ -1,4 +1,5 @@
-//! Read coalescing: identical reads that are forwarded together are sent once, and all of them get the reply (decision 0084).
+//! Read coalescing: identical reads that are forwarded together are sent once, and all of them get the reply
+//! (docs/internals/client-features.md#read-coalescing).
 //!
 //! The unit is a *read sequence*: all commands that one frame has on one slot, if they are all reads. Usually that is a single GET.
 //! Consecutive identical reads count as one. Equal sequences are sent as one *coalesced frame*.

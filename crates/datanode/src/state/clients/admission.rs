@@ -1,4 +1,4 @@
-//! Makes clients take turns while their buffers are short of memory (decision 0075).
+//! Makes clients take turns while their buffers are short of memory (docs/internals/memory.md#buffers).
 //!
 //! The size of a request or a transaction is not known in advance, so nothing is reserved. Instead, a connection with a large
 //! unfinished request asks before each read whether it may go on. If not, the rest stays in the socket, and TCP makes the client wait.

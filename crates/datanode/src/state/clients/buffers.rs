@@ -1,5 +1,5 @@
 //! Counts the memory of the buffers of all clients, and closes the clients that do not read their replies or do not finish their
-//! requests (decision 0075).
+//! requests (docs/internals/memory.md#buffers).
 //!
 //! | The buffers take | What happens |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The state of CLIENT PAUSE on a node, and as a cluster setting (decision 0064).
+//! The state of CLIENT PAUSE on a node, and as a cluster setting (docs/internals/client-features.md).
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};

@@ -1,4 +1,4 @@
-//! Flow control for replies (decision 0075). A command runs once, and its reply is kept whatever its size.
+//! Flow control for replies (docs/internals/memory.md#large-replies). A command runs once, and its reply is kept whatever its size.
 //!
 //! - Each client has a *window*. An owner sends the replies that fit into it without being asked.
 //! - A larger reply is *parked* at its owner. The client's node fetches it when the client reads it next, and when there is room.

@@ -2,7 +2,7 @@
 //!
 //! A cluster client scans the nodes one after another. It would miss a slot that moves meanwhile from a node that it
 //! has yet to scan to one that it has scanned. So the cluster port of a node also scans slots that the node has migrated
-//! away within the last hour (decision 0018).
+//! away within the last hour (docs/internals/requests.md#scan).
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
