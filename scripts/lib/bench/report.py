@@ -82,7 +82,7 @@ def origins(sessions):
 
 def as_page(parts, results):
     """The page docs/benchmarks/results.md."""
-    blocks = ["# Results", INTRODUCTION, overview(results)]
+    blocks = ["# Results", INTRODUCTION]
     for part in parts:
         if results.records(part.NAME):
             blocks += [section(part, results), part.TEXT, *origins(results.sessions(part.NAME))]

@@ -4,22 +4,17 @@ import collections
 Figure = collections.namedtuple("Figure", "text nodes benchmark test series", defaults=["annulet"])
 FIGURES = (
     Figure("CPU per GET", 1, "cpu", "GET P=1, 64 B"),
-    Figure("CPU per SET", 1, "cpu", "SET P=1, 64 B"),
     Figure("CPU per pipelined GET", 1, "cpu", "GET P=16, 64 B"),
     Figure("CPU per pipelined SET", 1, "cpu", "SET P=16, 64 B"),
     Figure("CPU per pipelined Lua script", 1, "commands", "script P=16"),
-    Figure("CPU per pipelined ZPOPMIN", 1, "commands", "ZPOPMIN P=16"),
     Figure("Memory per key", 1, "memory", "16 + 64"),
     Figure("Memory per key in a full cache of Debian's package records", 1, "memory", "full cache of Debian's package records as JSON"),
     Figure("CPU per SET with a replica", 2, "replication", "SET P=1", "annulet-replica"),
     Figure("CPU per SET in a small cluster", 3, "forwarding", "SET P=1"),
     Figure("CPU per GET in a large cluster", 16, "scaling", "GET P=1"),
-    Figure("CPU per SET in production, with a cluster client", 3, "production", "SET P=1, 64 B", "annulet-sync-cluster-client"),
     Figure("CPU per SET in production, with a plain client", 3, "production", "SET P=1, 64 B", "annulet-sync"),
     Figure("p99 of a GET while keys are added", 1, "tail", "growth"),
-    Figure("p99 of a GET while keys are evicted", 1, "tail", "eviction"),
     Figure("p99 of a GET while many keys expire", 1, "tail", "mass expiry"),
-    Figure("p99 of a GET beside deep pipelines", 1, "tail", "deep pipelines"),
 )
 
 
