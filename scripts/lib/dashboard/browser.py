@@ -9,8 +9,8 @@ from ..processes import START_TIMEOUT_S, free_port
 
 FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update",
          "--disable-sync", "--disable-dev-shm-usage", "--no-proxy-server", "--hide-scrollbars"]
-# WebDriver's code for the key.
-ENTER_KEY = "\ue007"
+# WebDriver's codes for the keys.
+ENTER_KEY, ESCAPE_KEY, TAB_KEY = "\ue007", "\ue00c", "\ue004"
 
 
 class Browser:
@@ -39,6 +39,11 @@ class Browser:
         """Gives the first matching element the keyboard focus, and presses Enter."""
         [element] = self._post("/element", using="css selector", value=selector).values()
         self._post(f"/element/{element}/value", text=ENTER_KEY)
+
+    def press(self, key: str) -> None:
+        """Presses a key in the element that has the focus."""
+        strokes = [{"type": kind, "value": key} for kind in ("keyDown", "keyUp")]
+        self._post("/actions", actions=[{"type": "key", "id": "keyboard", "actions": strokes}])
 
     def texts(self, selector):
         """The text of each matching element that is not hidden, with single spaces."""
