@@ -153,7 +153,7 @@ function showTraffic({ status: { traffic } }) {
   if (traffic.reads_per_second) summary.push(`${share(traffic.coalesced_reads_per_second)} of all reads coalesced`, `${share(traffic.near_cache_hits_per_second)} from near caches`);
   if (traffic.cross_zone_bytes_per_second) summary.push(`${bytes(traffic.cross_zone_bytes_per_second)}/s between zones`);
   show("traffic", summary.join(" · "));
-  show("hot-keys", !traffic.hot_keys.length ? note("No key gets 1,000 requests per second.") : table(traffic.hot_keys, [
+  show("hot-keys", !traffic.hot_keys.length ? note("No key is hot.") : table(traffic.hot_keys, [
     ["Key", "fill", (it) => keyName(it.key)],
     ["DB", "", (it) => String(it.db)],
     ["Owner", "owner", (it) => nodeLabel(it.node)],
@@ -182,7 +182,7 @@ function showActivity({ hot_slots, slow_commands }) {
   };
   const lines = events.map((it) => element("p", "", label(it.kind), element("span", "", it.text), time(it.at_ms)));
   show("events", ...(lines.length ? lines : [note("Joins, failovers and losses will appear here.")]));
-  show("hot-slots", !hot_slots.length ? note("No slot gets 1,000 requests per second.") : table(hot_slots, [
+  show("hot-slots", !hot_slots.length ? note("No slot is busy.") : table(hot_slots, [
     ["Slot", "", ([, it]) => it.slot],
     ["Typical key", "fill", ([, it]) => keyName(it.key)],
     ["Owner", "owner", ([id]) => nodeLabel(id)],

@@ -7,8 +7,6 @@ import {
 import { AXIS, POWERS_OF_TWO, createPlot } from "./plot.js";
 
 const SPAN_SECONDS_MIN = 60;
-/** The usual time between two samples. */
-const SAMPLE_MS = 2000;
 const TOOLTIP_ROWS_MAX = 8;
 /** With more nodes, lines are thin. */
 const FEW_NODES = 8;
@@ -32,8 +30,10 @@ function highest(nodes, field) {
   return values.length ? Math.max(...values) : null;
 }
 
-/** Returns the sum of all rates in a field, such as `errors`, of these samples of nodes. */
-const totalRate = (nodes, field) => sum(nodes.flatMap((it) => Object.values(it[field] ?? {})), (it) => it);
+/** Returns the name, the count and the rate of each kind in a field, such as `errors`, of these samples of nodes. */
+const kindsOf = (nodes, field) =>
+  nodes.flatMap((it) => Object.entries(it[field] ?? {}).map(([name, count]) => ({ name, count, rate: (1000 * count) / it.counted_ms })));
+const totalRate = (nodes, field) => sum(kindsOf(nodes, field), (it) => it.rate);
 
 // The keys are the values of `data-chart` in the page. `value` takes the sample of one node, and `total` takes those of all nodes.
 // `top` is the lowest upper end of the axis. A chart with `kinds` shows the rates in that field instead of a line for each node.
@@ -91,15 +91,15 @@ function nodeSeries({ value, backdrop }, samples) {
 
 /** Returns one series for each of the most frequent causes or error codes, summed over the nodes. `total` is a number of requests. */
 function kindSeries(chart, samples) {
-  const rates = new Map();
+  const kinds = new Map();
   samples.forEach(({ nodes }, index) => {
-    for (const [name, rate] of Object.values(nodes).flatMap((it) => Object.entries(it[chart.kinds] ?? {}))) {
-      if (!rates.has(name)) rates.set(name, samples.map(() => null));
-      rates.get(name)[index] += rate;
+    for (const { name, count, rate } of kindsOf(Object.values(nodes), chart.kinds)) {
+      if (!kinds.has(name)) kinds.set(name, { name, values: samples.map(() => null), total: 0 });
+      kinds.get(name).values[index] += rate;
+      kinds.get(name).total += count;
     }
   });
-  const seconds = samples.map(({ at_ms }, index) => (index ? at_ms - samples[index - 1].at_ms : SAMPLE_MS) / 1000);
-  const all = [...rates].map(([name, values]) => ({ name, values, total: values.reduce((total, it, index) => total + it * seconds[index], 0) }));
+  const all = [...kinds.values()];
   const shown = all.sort((a, b) => b.total - a.total).splice(0, KIND_COLOURS.length);
   // A kind keeps its colour while it is in the chart.
   for (const kind of shown) kind.colour = chart.series?.find((it) => it.name === kind.name)?.colour;
@@ -176,7 +176,7 @@ function showTooltip({ tooltip, series, events, format }, plot) {
 function legendEntry(series) {
   const entry = seriesLabel(series);
   if (series.id) selectable(series.id, entry).dataset.node = series.id;
-  if (series.total) entry.append(element("small", "", ` (${plural(Math.max(1, Math.round(series.total)), "request")})`));
+  if (series.total) entry.append(element("small", "", ` (${plural(series.total, "request")})`));
   return entry;
 }
 

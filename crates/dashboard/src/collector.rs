@@ -16,10 +16,12 @@ use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use crate::state::{NodeReport, SAMPLE_INTERVAL_MS, SharedState};
+use crate::state::{NodeReport, SharedState};
 
 /// Pause between two overviews.
 const OVERVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two samples of the charts.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two analyses of the cache.
 const ANALYSIS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the search for the leader may take, and the whole exchange with a DataNode.
@@ -87,7 +89,7 @@ impl Collector {
     /// Adds samples to the history, and never returns.
     pub(crate) async fn poll_datanodes(&self) {
         loop {
-            let next_sample = sleep(Duration::from_millis(SAMPLE_INTERVAL_MS));
+            let next_sample = sleep(SAMPLE_INTERVAL);
             let nodes = self.state.lock().nodes_to_poll();
             let mut queries =
                 stream::iter(nodes).map(|it| self.report(it)).buffer_unordered(QUERIES_MAX);

@@ -20,8 +20,6 @@ const EVENTS_MAX: usize = 100;
 const ROWS_MAX: usize = 8;
 /// How long the dashboard counts as watched after the request of a browser.
 const WATCHED_MS: u64 = 20_000;
-/// Time between two samples of the charts.
-pub(crate) const SAMPLE_INTERVAL_MS: u64 = 2000;
 /// A node that has started at most this long before the first sample is counted from its start.
 const EARLY_START_MS: u64 = 10_000;
 /// How long samples are kept.
@@ -64,12 +62,14 @@ struct NodeSample {
     p50_nanos: Option<u64>,
     p99_nanos: Option<u64>,
     max_nanos: Option<u64>,
-    /// Slow requests per second by cause.
+    /// The time since the answer of the node's previous sample, or since its start.
+    counted_ms: Option<u64>,
+    /// Slow requests in `counted_ms` by cause.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    slow: BTreeMap<String, f32>,
-    /// Error replies per second by code.
+    slow: BTreeMap<String, u64>,
+    /// Error replies in `counted_ms` by code.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    errors: BTreeMap<String, f32>,
+    errors: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
@@ -137,7 +137,7 @@ impl DashboardState {
         let mut nodes = BTreeMap::new();
         if self.error.is_none() {
             self.count_new_processes_from_start(now_ms);
-            let sample = |node: &NodeRow| Some((node.id.clone(), self.sample(node, now_ms)?));
+            let sample = |node: &NodeRow| Some((node.id.clone(), self.sample(node)?));
             nodes.extend(self.nodes().iter().filter_map(sample));
             self.counted.extend(self.reports.clone());
         }
@@ -161,17 +161,14 @@ impl DashboardState {
         }
     }
 
-    /// Returns the values of a node in the sample at `now_ms`; `None` if the node has not answered.
-    fn sample(&self, node: &NodeRow, now_ms: u64) -> Option<NodeSample> {
+    /// Returns the values of a node in the new sample; `None` if the node has not answered.
+    fn sample(&self, node: &NodeRow) -> Option<NodeSample> {
         let now = &self.reports.get(&node.id)?.activity;
         let before = self.counted.get(&node.id).map(|it| &it.activity);
         let rate = |counter| self.rate(&node.id, counter);
         let latency = |percent| percentile_between(before?, now, percent);
-        // The page multiplies these rates by the time between the samples, which has to give the exact counts.
-        let previous = self.history.0.back();
-        let interval_ms = previous.map_or(SAMPLE_INTERVAL_MS, |(at_ms, _)| now_ms.abs_diff(*at_ms));
-        let rates = |counts: fn(&Activity) -> &BTreeMap<String, u64>| {
-            before.map(|it| rates_between(counts(it), counts(now), interval_ms)).unwrap_or_default()
+        let added = |counts: fn(&Activity) -> &BTreeMap<String, u64>| {
+            before.map(|it| added_between(counts(it), counts(now))).unwrap_or_default()
         };
         // The nodes of one process share its threads. The 1 divides the CPU time evenly while they are idle.
         let work = |id: &String| self.rate(id, |it| it.work_micros).unwrap_or(0) + 1;
@@ -189,8 +186,9 @@ impl DashboardState {
             p50_nanos: latency(50),
             p99_nanos: latency(99),
             max_nanos: latency(100),
-            slow: rates(|it| &it.slow_requests),
-            errors: rates(|it| &it.errors),
+            counted_ms: self.counted_ms(&node.id),
+            slow: added(|it| &it.slow_requests),
+            errors: added(|it| &it.errors),
         })
     }
 
@@ -199,7 +197,12 @@ impl DashboardState {
         let before = self.counted.get(id)?;
         let now = self.reports.get(id)?;
         let count = counter(&now.activity).checked_sub(counter(&before.activity))?;
-        Some(count.saturating_mul(1000).div_ceil((now.at_boot_ms - before.at_boot_ms).max(1)))
+        Some(count.saturating_mul(1000).div_ceil(self.counted_ms(id)?))
+    }
+
+    /// Returns the milliseconds between the answer of a node that was last counted and its latest one, which are at least 1.
+    fn counted_ms(&self, id: &str) -> Option<u64> {
+        Some((self.reports.get(id)?.at_boot_ms - self.counted.get(id)?.at_boot_ms).max(1))
     }
 
     /// Returns whether a browser has shown the dashboard recently.
@@ -241,12 +244,11 @@ impl DashboardState {
     }
 }
 
-/// Returns by how much per second the counts have risen in `interval_ms`. Only the [`ROWS_MAX`] highest rates are returned.
-fn rates_between(
+/// Returns by how much the counts have risen. Only the [`ROWS_MAX`] highest rises are returned.
+fn added_between(
     before: &BTreeMap<String, u64>,
     now: &BTreeMap<String, u64>,
-    interval_ms: u64,
-) -> BTreeMap<String, f32> {
+) -> BTreeMap<String, u64> {
     let added = |(name, count): (&String, &u64)| {
         let earlier = before.get(name).copied().unwrap_or(0);
         // A lower count was reset in between.
@@ -254,8 +256,7 @@ fn rates_between(
     };
     let mut all: Vec<_> = now.iter().map(added).filter(|it| it.0 > 0).collect();
     all.sort_by_key(|(count, _)| Reverse(*count));
-    let seconds = interval_ms.max(1) as f32 / 1000.0;
-    all.into_iter().take(ROWS_MAX).map(|(count, name)| (name, count as f32 / seconds)).collect()
+    all.into_iter().take(ROWS_MAX).map(|(count, name)| (name, count)).collect()
 }
 
 /// Returns a percentile of the latencies between two reports, in nanoseconds. Returns `None` if there was no request.

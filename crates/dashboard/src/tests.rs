@@ -201,11 +201,12 @@ fn errors_count_from_the_start_of_a_new_node_and_across_a_missed_answer() {
     };
     let nodes =
         sample(&mut state, 100_000, &[("new", answer(900, 500)), ("old", answer(90_000, 7))]);
-    assert_eq!(nodes["new"]["errors"]["ERR"], 250.0);
+    assert_eq!(nodes["new"]["errors"]["ERR"], 500);
     assert_eq!(nodes["old"]["errors"], Value::Null);
     sample(&mut state, 102_000, &[]);
     let nodes = sample(&mut state, 104_000, &[("new", answer(4900, 520))]);
-    assert_eq!(nodes["new"]["errors"]["ERR"], 10.0);
+    assert_eq!(nodes["new"]["errors"]["ERR"], 20);
+    assert_eq!(nodes["new"]["counted_ms"], 4000);
 }
 
 #[test]

@@ -2,6 +2,9 @@
 
 use std::fmt::Write;
 
+use unicode_properties::GeneralCategoryGroup::{Other, Separator};
+use unicode_properties::UnicodeGeneralCategory;
+
 /// [`printable`] shows at most this many bytes of a name.
 pub const SHOWN_BYTES_MAX: usize = 1024;
 
@@ -29,13 +32,9 @@ pub fn printable(name: &[u8]) -> String {
     if shown.len() < name.len() { text + "..." } else { text }
 }
 
-/// Returns false for a control character, and for one that is invisible, unassigned, or changes the direction of the text.
+/// Returns false for a control character, an unassigned one, one that formats or reorders text, and any blank but the usual space.
 fn is_visible(character: char) -> bool {
-    match character.is_ascii() {
-        true => !character.is_ascii_control(),
-        // Only after a letter does `escape_debug` leave combining marks alone, which scripts such as Thai need.
-        false => String::from_iter(['a', character]).escape_debug().count() == 2,
-    }
+    character == ' ' || !matches!(character.general_category_group(), Other | Separator)
 }
 
 #[cfg(test)]

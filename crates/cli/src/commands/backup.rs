@@ -22,7 +22,7 @@ use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::all_slots::Words;
 use crate::transfer::args::{BackupArgs, ServerKind};
 use crate::transfer::databases;
-use crate::transfer::loss::{ResetEpochSum, unsharded_moves};
+use crate::transfer::loss::{MoveCounts, ResetEpochSum};
 use crate::transfer::target::{MODE_CHANGED, Target};
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, all_slots, functions, info_field};
 
@@ -211,20 +211,29 @@ impl BackupFile {
         let (sharded, unsharded): (Vec<u8>, Vec<u8>) =
             target.databases.targets().into_iter().partition(|db| target.sharded.contains(*db));
         let sharded = sharded.first().map(|db| (*db, all_slots::keys()));
-        let unsharded = unsharded.into_iter().map(|db| (db, vec![b"any".to_vec()]));
         // The sharded databases come last. A younger backup of the same databases would otherwise meet this one in the slot of each
         // unsharded database, and would repeat its transaction on all slots each time.
-        let dumps = Vec::from_iter(unsharded.chain(sharded));
+        let dumps = unsharded.iter().map(|db| (*db, vec![b"any".to_vec()]));
+        let dumps = Vec::from_iter(dumps.chain(sharded));
+        if let [(db, keys)] = &dumps[..] {
+            return self.write_dumps(target, *db, keys, &mut progress).await;
+        }
         let checkpoint = self.written;
-        for _ in 0..MOVE_ATTEMPTS_MAX {
-            let moves = if dumps.len() > 1 { Some(unsharded_moves(target).await?) } else { None };
+        let mut attempts = 0;
+        while attempts < MOVE_ATTEMPTS_MAX {
+            let before = MoveCounts::read(target, &unsharded).await?;
             for (db, keys) in &dumps {
                 self.write_dumps(target, *db, keys, &mut progress).await?;
             }
-            if moves.is_none() || moves == Some(unsharded_moves(target).await?) {
+            let after = MoveCounts::read(target, &unsharded).await?;
+            if after == before {
                 return Ok(());
             }
-            progress.reporter.print("MOVE has carried a key between two databases");
+            // A migration ends by itself.
+            attempts += u32::from(after.epochs == before.epochs);
+            progress
+                .reporter
+                .print("Beginning again: MOVE may have carried a key between two databases");
             self.go_back_to(checkpoint)?;
         }
         Err(CliError::Failed("the backup could lack the keys that MOVE carries into or out of an unsharded database; pause those clients, or shard these databases".to_owned()))

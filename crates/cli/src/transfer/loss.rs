@@ -183,14 +183,29 @@ impl ResetEpochSum {
     }
 }
 
-/// Returns a number that changes when MOVE puts a key into an unsharded database, or takes one out.
-pub(crate) async fn unsharded_moves(target: &mut Target) -> CliResult<u64> {
-    // Each INFO waits for the owners that have not answered, for at least 200 ms.
-    for _ in 0..INFO_ATTEMPTS_MAX {
-        let info = target.call_words(&["INFO", "annulet", "keyspace"].map(str::as_bytes)).await?;
-        if number(&info, "annulet_databases_not_counted")? == 0 {
-            return number(&info, "annulet_unsharded_moves");
+/// For each unsharded database of a transfer, how many keys MOVE has put into it or taken out of it.
+#[derive(PartialEq, Eq)]
+pub(crate) struct MoveCounts {
+    counts: Vec<String>,
+    /// The epochs of the databases' slots. Each owner counts for itself, so counts of different epochs cannot be compared.
+    pub(crate) epochs: Vec<String>,
+}
+
+impl MoveCounts {
+    pub(crate) async fn read(target: &mut Target, databases: &[u8]) -> CliResult<Self> {
+        // Each INFO waits for the owners that have not answered, for at least 200 ms.
+        for _ in 0..INFO_ATTEMPTS_MAX {
+            let info =
+                target.call_words(&["INFO", "annulet", "keyspace"].map(str::as_bytes)).await?;
+            let entries = field(&info, "annulet_unsharded_moves")?.split(',');
+            let of_database = |db: &u8| {
+                let entry = entries.clone().find_map(|it| it.strip_prefix(&format!("{db}=")))?;
+                entry.split_once('@').map(|(count, epoch)| (count.to_owned(), epoch.to_owned()))
+            };
+            if let Some((counts, epochs)) = databases.iter().map(of_database).collect() {
+                return Ok(Self { counts, epochs });
+            }
         }
+        Err(failure("the node of an unsharded database does not answer"))
     }
-    Err(failure("the node of an unsharded database does not answer"))
 }

@@ -12,7 +12,7 @@ use crate::support::cluster::{
     assert_holds, fill, info, key_of_each, text, texts,
 };
 use crate::support::load::ClusterChange;
-use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
+use crate::support::proxy::{Direction, FrameAction, ProxiedNode, Proxy};
 use crate::support::{Client, Load, Value, process, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,4 +147,19 @@ fn a_slow_write_that_the_replicas_are_applying_when_its_owner_dies_runs_once() {
     cluster.take_node(ports[1]).kill();
     let count = Client::connect(replica.port).call(&["ZCOUNT", key, "1", "1"]);
     assert_eq!(count, Value::Integer(MEMBERS + 1));
+}
+
+#[test]
+fn the_slots_of_a_node_behind_a_proxy_wait_although_its_link_is_closed_and_probes_are_refused() {
+    let mut cluster = Cluster::start(2);
+    let port = cluster.next_port();
+    let proxy = Proxy::start(cluster.namenode_port());
+    cluster.start_node_by(port, &proxy.address(), &[]);
+    cluster.settle();
+    fill(port, "k", 300);
+    cluster.take_node(port).kill();
+    wait::until("the slots wait", TIMEOUT, || {
+        cluster.ask("STATUS")["reasons"].to_string().contains("annulet forget")
+    });
+    assert_eq!(info(cluster.namenode_port(), "lost_slots"), 0);
 }

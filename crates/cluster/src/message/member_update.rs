@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::MemberInfo;
 
 /// What a [`Config`](super::Config) says about the members. In JSON, all members are an array, and a delta is an object.
+/// The two shapes differ so that the logs of earlier releases, which have only arrays, are still read correctly.
 ///
 /// A delta has the whole new state of each member that it names. So deltas may be applied a second time, as long as all later
 /// ones follow in their order. A DataNode does that when its log begins before its snapshot.

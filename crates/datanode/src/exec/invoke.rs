@@ -1,5 +1,7 @@
 //! Calls the function of a command, on locked slots, checked-out slots or a snapshot.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use annulet_cluster::gate::Ticket;
 use annulet_commands::{Context, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
@@ -326,7 +328,7 @@ impl<'n> Invocation<'n> {
         began_nanos: u64,
     ) {
         let stats = &self.node.stats;
-        crate::state::stats::add(&stats.execution_nanos, self.report.timing.nanos);
+        stats.execution_nanos.fetch_add(self.report.timing.nanos, Relaxed);
         let mut keys = call.keys();
         // The microseconds of the clock serve as a random number.
         let key = keys.nth((began_nanos >> 10) as usize % keys.len().max(1));
@@ -336,7 +338,8 @@ impl<'n> Invocation<'n> {
         let request_bytes: usize = call.args.iter().map(<[u8]>::len).sum();
         stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
         let Some((key, timing)) = key.zip(self.report.timing.thinned(began_nanos)) else { return };
-        stats.sample_key(slot, call.db, key, timing.weight, began_nanos);
+        // The fast calls were thinned out above, and each slow one counts.
+        stats.count_key(slot, call.db, key, timing.weight, began_nanos);
         stats.group_samples.add_call(call.spec, call.db, key, timing.weight);
         self.node.memory.analysis.sample_command(call.db, key, timing);
         if !call.spec.is_write() || call.spec.runs_other_commands() {

@@ -8,7 +8,7 @@ use annulet_cluster::key_groups::KeyGroups;
 use annulet_cluster::message::{AttemptId, ClusterId, CopyVersion};
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
-use annulet_cluster::settings::{ACL_RECOVERED, KEY_GROUPS, READ_LEASES, SHARDING};
+use annulet_cluster::settings::{ACL_RECOVERED, CLIENT_PAUSE, KEY_GROUPS, READ_LEASES, SHARDING};
 use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
@@ -23,6 +23,7 @@ use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
 use crate::memory::mode_switch::placement;
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
+use crate::state::network::ControlLinkState;
 use crate::state::slots::{SlotLock, ownership_of};
 use crate::state::{acl, stats};
 
@@ -48,6 +49,28 @@ pub(crate) fn join(node: &Node, cluster_id: ClusterId, hash_seed: u64) {
         node.topology.set_cluster(cluster_id, hash_seed);
         settings::apply_initial(node);
     }
+}
+
+/// Returns the names and values of the settings that this node has to take from a new view.
+fn changed_settings<'v>(node: &Node, before: &View, view: &'v View) -> Vec<(&'v str, &'v str)> {
+    let mut changed = before.settings().clone().learn(view.settings());
+    changed.retain(|(name, _)| {
+        !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)
+    });
+    // An explicit value holds until a CONFIG SET that follows the node's first configuration.
+    let start_version = *node.settings.start_version.get_or_init(|| view.version());
+    changed.retain(|(name, _)| {
+        !node.settings.initial.explicit.contains(*name)
+            || view.settings().is_set_after(name, start_version)
+    });
+    changed
+}
+
+/// Applies the setting for CLIENT PAUSE. It `is_new` if a command has changed it since the node's previous configuration.
+fn apply_pause(node: &Node, value: &str, is_new: bool) {
+    // The link is not up yet while the answer to a registration is applied, which may come long after the command.
+    let is_linked = *node.network.control_link.borrow() == ControlLinkState::Linked;
+    node.clients.pause.apply_stored(value, is_new && is_linked, &node.clients);
 }
 
 /// Applies one event of a migration to one slot and carries out its effects. False: the event does not fit the slot's state.
@@ -278,16 +301,8 @@ pub(crate) fn configure(
     settings::apply_functions(node, view.settings());
     let is_first = node.settings.start_version.get().is_none();
     let has_moved_keys = apply_placement(node, &view, is_first);
-    let mut changed = before.settings().clone().learn(view.settings());
-    changed.retain(|(name, _)| {
-        !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)
-    });
-    // An explicit value holds until a CONFIG SET that follows the node's first configuration.
-    let start_version = *node.settings.start_version.get_or_init(|| view.version());
-    changed.retain(|(name, _)| {
-        !node.settings.initial.explicit.contains(*name)
-            || view.settings().is_set_after(name, start_version)
-    });
+    let mut changed = changed_settings(node, &before, &view);
+    let pause = changed.extract_if(.., |(name, _)| *name == CLIENT_PAUSE).last();
     let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
     // A node that has restarted must not evict keys from the slots that open below by a default that CONFIG SET has replaced.
@@ -336,6 +351,9 @@ pub(crate) fn configure(
     node.network.lease.peer_renewals.lock().retain_members(|it| view.knows(it));
     start_resync_backlogs(node, &view, &me);
     settings::apply(node, &other_settings);
+    if let Some((_, pause)) = pause {
+        apply_pause(node, pause, view.settings().is_set_after(CLIENT_PAUSE, before.version()));
+    }
     acl::apply(&node.acl, view.settings(), &node.clients);
     node.topology.set_view(view);
     // A configuration also ends a suspension by a refusal: the NameNode has accepted this node again.

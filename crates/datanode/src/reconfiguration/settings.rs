@@ -29,7 +29,6 @@ use crate::config::fsync_policy::FsyncPolicy;
 use crate::memory::compression;
 use crate::node::Node;
 use crate::state::acl;
-use crate::state::network::ControlLinkState;
 
 /// How long a change may wait for the link to the NameNode.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -396,12 +395,6 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
         .iter()
         .filter(|(name, _)| !ClusterPolicy::SETTINGS.contains(name) && !is_sensitive(name))
     {
-        if name == CLIENT_PAUSE {
-            // The link is not up yet while the answer to a registration is applied, whose settings may be old.
-            let is_fresh = *node.network.control_link.borrow() == ControlLinkState::Linked;
-            node.clients.pause.apply_stored(value, is_fresh, &node.clients);
-            continue;
-        }
         let mut new = current.clone();
         let outcome = parse_into(&mut new, node, name, value);
         if let Ok(setting) = outcome {

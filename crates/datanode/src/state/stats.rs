@@ -226,7 +226,11 @@ impl Stats {
         if (now_nanos.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % SAMPLE_WEIGHT_MIN >= weight {
             return;
         }
-        let calls = weight.max(SAMPLE_WEIGHT_MIN);
+        self.count_key(slot, db, key, weight.max(SAMPLE_WEIGHT_MIN), now_nanos);
+    }
+
+    /// Counts `calls` calls on a key like [`sample_key`](Self::sample_key), but drops none. That is too slow for fast commands.
+    pub(crate) fn count_key(&self, slot: Slot, db: Db, key: &[u8], calls: u64, now_nanos: u64) {
         self.hot_keys.add(slot, db, key, calls);
         if self.hot_slots.is_sampling(now_nanos) {
             self.hot_slots.add(slot, key, calls);

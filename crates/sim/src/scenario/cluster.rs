@@ -213,6 +213,14 @@ fn stored<T>(read: impl FnOnce(&DurableState) -> T) -> T {
     runner::with(|it| read(it.world.disk.content().stored.as_ref().expect("a formed cluster")))
 }
 
+/// Restarts the NameNode without its store, and waits until it has rebuilt the store from the DataNodes.
+pub(super) fn lose_store() {
+    NAMENODE.kill();
+    runner::with(|it| it.world.disk.content().restore_backup(None));
+    NAMENODE.restart();
+    settle();
+}
+
 /// Returns the DataNodes that the NameNode counts as members.
 pub(super) fn members() -> Vec<Node> {
     stored(|it| it.members.values().map(|member| Node::of(&member.info.node)).collect())

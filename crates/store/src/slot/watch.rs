@@ -3,6 +3,8 @@
 //! WATCH registers a [`WatchToken`] for a key in the key's slot, and a change of the key removes its watchers. So a key is
 //! unchanged exactly if the watcher is still registered. Registrations migrate with their slot; when a slot is lost
 //! with its node, all its keys count as changed.
+//!
+//! A registration does not expire, because a slow client would then be aborted although nothing has changed.
 
 use std::collections::BTreeMap;
 

@@ -167,6 +167,7 @@ fn parts<'a>(key: &'a [u8], value: &'a DecodedValue, dialect: RdbDialect) -> Com
 }
 
 /// Restores the consumer groups alone, since no other command sets all their times. Then adds the entries and sets the counters.
+/// That RESTORE is not split. It takes about 41 bytes for each pending entry, and fails above the limit for a request.
 fn stream_parts<'a>(key: &'a [u8], stream: &'a Stream, dialect: RdbDialect) -> Commands<'a> {
     let stream = stream.view();
     let id = |id: StreamId| text(format!("{}-{}", id.ms, id.seq));

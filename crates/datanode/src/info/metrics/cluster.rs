@@ -3,6 +3,7 @@
 use annulet_cluster::key_groups::{GroupLoad, KeyGroups};
 use annulet_cluster::message::MemberState;
 use annulet_commands::Mode;
+use annulet_ring::Slot;
 use annulet_store::DbKind;
 
 use super::{MetricRow, MetricsSnapshot};
@@ -86,7 +87,15 @@ pub(super) const ANNULET: &[MetricRow] = &[
         let should_list_all = it.cluster_counts.is_some() || it.is_for_script;
         if should_list_all { it.unsharded().missing_slots(&it.node.memory).count() as u64 } else { 0 }
     }),
-    MetricRow::gauge("annulet_unsharded_moves", |it| it.unsharded().moves.iter().sum()),
+    MetricRow::text("annulet_unsharded_moves", |it| {
+        let view = it.node.topology.view();
+        let counted = (0..).zip(it.unsharded().counts).filter(|(_, counts)| counts.is_some());
+        let entries = counted.filter_map(|(db, _)| {
+            let moves = it.unsharded().moves[usize::from(db)];
+            Some(format!("{db}={moves}@{}", view.epoch(Slot::of_database(db)?)))
+        });
+        Vec::from_iter(entries).join(",")
+    }),
     MetricRow::text("annulet_state", |it| {
         let view = it.node.topology.view();
         let me = it.node.topology.me();

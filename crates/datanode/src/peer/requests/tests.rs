@@ -56,7 +56,7 @@ fn check_call<R: PeerRequest>(request: &[u8], response: &[u8]) {
 }
 
 #[test]
-fn the_requests_and_responses_of_protocol_31_keep_their_meaning() {
+fn the_requests_and_responses_of_protocol_32_keep_their_meaning() {
     let result = b"\x04\x05\x01\0\0\0k";
     check_call::<Gather>(
         b"\x11\x04\x031-2\x01\x013\x64\x0b*1\r\n$1\r\nx\r\n",

@@ -15,8 +15,11 @@ use smallvec::SmallVec;
 const GROUPS: usize = 64;
 /// A key is certain to be found if it has more than a fifth of the calls in its group.
 const CANDIDATES_PER_GROUP: usize = 4;
-/// The lowest rate of a key or a slot that is reported. A lower rate has so few samples that chance can multiply it.
-pub(super) const COMMANDS_PER_SECOND_MIN: u64 = 1000;
+/// Returns whether chance cannot have multiplied the estimate for a key or a slot. Fast commands need about 1,000 calls per second for
+/// that. Each slow call is a sample, and a batch of coalesced reads is one sample with its exact number of calls.
+pub(super) fn is_reliable(samples: u64, calls: u64) -> bool {
+    samples >= 32 || calls >= 2000
+}
 
 /// The beginning of a sampled key. It has one byte more than is shown, so that [`printable`] marks a cut.
 pub(super) type SampledKey = SmallVec<u8, 64>;
@@ -35,6 +38,7 @@ struct KeySamples {
     hash: u64,
     /// The calls of this key, less those that other keys have cancelled. At 0 the key is dropped.
     votes: u64,
+    count: u64,
     /// The number of calls that the samples stand for.
     calls: u64,
     db: Db,
@@ -56,6 +60,7 @@ impl HotKeys {
         if let Some(known) = group.iter_mut().find(|it| it.hash == hash) {
             known.votes += calls;
             known.calls += calls;
+            known.count += 1;
             return;
         }
         let mut votes = calls;
@@ -66,22 +71,29 @@ impl HotKeys {
             group.retain(|it| it.votes > 0);
         }
         if votes > 0 {
-            group.push(KeySamples { hash, votes, calls, db, slot, key: kept_part(key).into() });
+            group.push(KeySamples {
+                hash,
+                votes,
+                count: 1,
+                calls,
+                db,
+                slot,
+                key: kept_part(key).into(),
+            });
         }
     }
 
     /// Returns the frequent keys of a window of `window_ms` on `node`, in no order, and begins the next window.
     pub(crate) fn take(&self, node: &NodeId, window_ms: u64) -> Vec<HotKey> {
         let all = self.0.iter().flat_map(|group| std::mem::take(&mut *group.lock()));
-        let rate = |it: &KeySamples| it.calls * 1000 / window_ms;
         let describe = |it: KeySamples| HotKey {
             key: printable(&it.key),
             db: it.db.number(),
             slot: it.slot,
             node: node.to_string(),
-            commands_per_second: rate(&it),
+            commands_per_second: it.calls * 1000 / window_ms,
         };
-        all.filter(|it| rate(it) >= COMMANDS_PER_SECOND_MIN).map(describe).collect()
+        all.filter(|it| is_reliable(it.count, it.calls)).map(describe).collect()
     }
 }
 
@@ -115,9 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_a_few_samples_is_not_hot() {
+    fn a_few_samples_make_no_key_hot_but_many_slow_calls_do() {
         let hot = HotKeys::default();
         (0..6).for_each(|_| hot.add(Slot::FIRST, Db::default(), b"lucky", 64));
-        assert_eq!(hot.take(&NodeId::new("a").unwrap(), 2000), []);
+        (0..100).for_each(|_| hot.add(Slot::FIRST, Db::default(), b"slow", 1));
+        let keys = hot.take(&NodeId::new("a").unwrap(), 2000);
+        assert_eq!(
+            Vec::from_iter(keys.iter().map(|it| (&*it.key, it.commands_per_second))),
+            [("slow", 50)]
+        );
     }
 }

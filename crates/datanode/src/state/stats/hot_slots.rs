@@ -11,7 +11,7 @@ use annulet_cluster::activity::HotSlot;
 use annulet_ring::{Slot, printable};
 use parking_lot::Mutex;
 
-use super::hot_keys::{COMMANDS_PER_SECOND_MIN, SampledKey, kept_part};
+use super::hot_keys::{SampledKey, is_reliable, kept_part};
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 /// How long sampling goes on after a query.
@@ -38,6 +38,7 @@ struct SampleWindow {
 
 #[derive(Debug, Default)]
 struct SlotSamples {
+    count: u64,
     /// The number of calls that the samples stand for.
     calls: u64,
     /// The candidate of a Boyer-Moore majority vote, and its lead in calls.
@@ -57,6 +58,7 @@ impl HotSlots {
         let key = kept_part(key);
         let Some(mut window) = self.window.try_lock() else { return };
         let samples = window.slots.entry(slot).or_default();
+        samples.count += 1;
         samples.calls += calls;
         if *samples.key == *key {
             samples.key_votes += calls;
@@ -87,13 +89,12 @@ impl HotSlots {
 
 impl SampleWindow {
     fn hottest(&self, nanos: u64) -> Vec<HotSlot> {
-        let rate = |samples: &SlotSamples| samples.calls.saturating_mul(SECOND_NANOS) / nanos;
         let mut slots: Vec<_> =
-            self.slots.iter().filter(|(_, it)| rate(it) >= COMMANDS_PER_SECOND_MIN).collect();
+            self.slots.iter().filter(|(_, it)| is_reliable(it.count, it.calls)).collect();
         slots.sort_unstable_by_key(|(_, samples)| Reverse(samples.calls));
         let hot_slot = |(&slot, samples): (&Slot, &SlotSamples)| HotSlot {
             slot,
-            commands_per_second: rate(samples),
+            commands_per_second: samples.calls.saturating_mul(SECOND_NANOS) / nanos,
             key: printable(&samples.key),
         };
         slots.into_iter().take(HOT_SLOTS_MAX).map(hot_slot).collect()

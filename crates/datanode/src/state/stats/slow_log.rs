@@ -14,7 +14,7 @@ use crate::util::parse::number;
 /// Number of words of a request that are kept, and bytes of each.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
-/// The number of the slowest commands that are kept, and for how many seconds.
+/// The number of the slowest commands that are kept of each minute, and for how many seconds.
 const SLOWEST_MAX: usize = 8;
 const SLOWEST_KEPT_S: u64 = 5 * 60;
 
@@ -137,9 +137,17 @@ impl SlowLog {
         let len_max = self.len_max.load(Relaxed);
         entries.forget_old_slowest(now_seconds);
         let rank = entries.slowest.partition_point(|(it, _)| it.micros >= micros);
-        if rank < SLOWEST_MAX.min(len_max) {
+        // Each minute has its own places, so that a later stall is still there when a slower one has become too old.
+        let is_of_minute = |(it, _): &(SlowLogEntry, _)| it.at_seconds / 60 == now_seconds / 60;
+        if entries.slowest[..rank].iter().filter(|it| is_of_minute(it)).count()
+            < SLOWEST_MAX.min(len_max)
+        {
             entries.slowest.insert(rank, (entry.clone(), cause.clone()));
-            entries.slowest.truncate(SLOWEST_MAX);
+            let mut kept = 0;
+            entries.slowest.retain(|it| {
+                kept += usize::from(is_of_minute(it));
+                kept <= SLOWEST_MAX || !is_of_minute(it)
+            });
         }
         entries.latest.push_front((entry, cause));
         entries.latest.truncate(len_max);
@@ -159,7 +167,7 @@ impl SlowLog {
     pub(crate) fn slowest(&self, now_seconds: u64) -> Vec<(SlowLogEntry, Option<LoggedCause>)> {
         let mut entries = self.entries.lock();
         entries.forget_old_slowest(now_seconds);
-        entries.slowest.clone()
+        entries.slowest.iter().take(SLOWEST_MAX).cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -259,6 +267,8 @@ mod tests {
         (0..1000).for_each(|_| add(10_000, 3));
         assert_eq!(log.slowest(3).len(), SLOWEST_MAX);
         assert_eq!([3, SLOWEST_KEPT_S].map(slowest), [Some(300_000), Some(10_000)]);
+        add(5000, 290);
+        assert_eq!(slowest(SLOWEST_KEPT_S + 3), Some(5000));
         log.clear();
         assert_eq!(slowest(SLOWEST_KEPT_S), None);
     }

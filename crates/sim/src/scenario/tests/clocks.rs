@@ -135,3 +135,14 @@ fn a_client_pause_also_holds_on_a_node_whose_clock_is_ahead() {
     b.call("SET k 1").ok();
     assert!((500..2000).contains(&(now() - began).as_millis()));
 }
+
+#[test]
+fn a_client_pause_that_has_ended_does_not_return_when_the_store_is_rebuilt() {
+    let [a, _] = cluster::start();
+    a.call("CLIENT PAUSE 20000 WRITE").ok();
+    run_for(Duration::from_secs(21));
+    cluster::lose_store();
+    let began = now();
+    a.call("SET k 1").ok();
+    assert!(now() - began < Duration::from_secs(1));
+}
