@@ -301,6 +301,10 @@ impl Config {
     /// Explains why the NameNode refused this node's proof, and what to do if no secret is set.
     pub(crate) fn advise(&self, reason: String) -> String {
         match self.has_default_secret() {
+            // Only a release without a default secret says this. It refuses the node before it has seen the node's protocol.
+            _ if reason.contains("has no cluster secret") => {
+                format!("it runs an earlier release: {}", annulet_cluster::message::UPGRADE_STEPS)
+            }
             true => format!(
                 "{reason}; this node has none set, so it uses ~/.annulet/secret, which differs for each user, container and machine"
             ),

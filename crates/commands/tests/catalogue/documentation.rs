@@ -45,6 +45,8 @@ const GROUPS: [(&str, &str); 16] = [
 
 /// The groups whose commands often mean something else in a cluster, so that each of them is described.
 const DESCRIBED_GROUPS: [&str; 3] = ["scripting", "cluster", "server"];
+/// The commands of those groups that need no description, because they work as in Redis.
+const PLAIN_PREFIXES: [&str; 6] = ["acl", "command", "eval", "fcall", "latency", "slowlog"];
 /// How the row of a command that annulet lacks begins.
 const UNSUPPORTED: &str = "*No.*";
 /// The number of commands in one line of a list.
@@ -57,7 +59,10 @@ pub(crate) fn text() -> String {
     for (group, heading) in GROUPS {
         let names = all.iter().filter(|facts| facts.group == group).map(|facts| &*facts.name);
         let is_plain = |name: &&str| {
-            !DESCRIBED_GROUPS.contains(&group) && !status(name).starts_with(UNSUPPORTED)
+            let is_described = DESCRIBED_GROUPS.contains(&group)
+                && !PLAIN_PREFIXES.iter().any(|it| name.starts_with(it))
+                && !name.ends_with("|help");
+            !is_described && !status(name).starts_with(UNSUPPORTED)
         };
         let (mut plain, others): (Vec<&str>, Vec<&str>) = names.partition(is_plain);
         plain.sort_unstable();

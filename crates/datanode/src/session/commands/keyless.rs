@@ -127,7 +127,8 @@ reason: "The node of the client to redirect to does not answer; cache nothing un
             // After the reply the client may push an element, which a cancelled command must not take.
             node.clients.cancellations_confirmed().await;
             // The command may have got its element or its timeout before the cancellation has reached it.
-            Ok(if ended() == ended_before { BytesMut::from(":0\r\n") } else { reply })
+            let is_too_late = spec.name == "client|unblock" && ended() == ended_before;
+            Ok(if is_too_late { BytesMut::from(":0\r\n") } else { reply })
         }
         NodeCommand::ChangeUsers => {
             // Each change starts from the users that the previous change of this node has left.

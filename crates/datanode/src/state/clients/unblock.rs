@@ -143,7 +143,7 @@ impl Clients {
         clients.iter().all(|client| {
             let is_current = client.acl_generation.load(Ordering::Acquire) >= generation;
             match *client.unblock.lock() {
-                BlockState::Idle => true,
+                BlockState::Idle | BlockState::Waiting { kind: BlockKind::Copies, .. } => true,
                 BlockState::Waiting { .. } => is_current,
                 BlockState::Cancelled(_) => false,
             }
