@@ -15,6 +15,8 @@ const HISTORY_MS = 15 * 60 * 1000;
 const SILENCE_MS = 1000;
 /** The largest number of nodes that the header names. */
 const FAILURES_MAX = 3;
+/** The largest number of reasons for not being settled that the header names. */
+const REASONS_MAX = 2;
 /** The colours of events and of the states of nodes; all others are "info". */
 const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad", dead: "bad", unhealthy: "bad", demoted: "warn" };
 
@@ -75,7 +77,8 @@ function showHeader({ status: { replication, reasons, cluster_id, warnings = [],
   if (namenodes.length) summary.push(`leader ${namenodes[0]}`, plural(namenodes.length - 1, "stand-by"));
   show("health", health(overview));
   showFailures();
-  show("reasons", titled(reasons.join("\n"), element("span", "", reasons.join(" · "))));
+  const more = reasons.length > REASONS_MAX ? [`${reasons.length - REASONS_MAX} more in "annulet status"`] : [];
+  show("reasons", titled(reasons.join("\n"), element("span", "", [...reasons.slice(0, REASONS_MAX), ...more].join(" · "))));
   show("summary", [...summary, `cluster ${cluster_id.slice(0, 8)}`].join(" · "));
   show("warnings", ...warnings.map((text) => element("p", "warn", text)));
 }
