@@ -25,7 +25,9 @@ pub enum NodeCommand {
     Tracking,
     /// CLIENT CACHING: decides whether the connection's next read is tracked.
     Caching,
-    /// CLIENT KILL and CLIENT UNBLOCK: wait until the blocking commands that they cancel have ended.
+    /// CLIENT KILL: waits until the blocking commands that it cancels have ended.
+    Kill,
+    /// CLIENT UNBLOCK: waits like CLIENT KILL, and answers 0 if the command has ended in another way.
     Unblock,
     /// ACL SETUSER, DELUSER, LOAD and SAVE: run one at a time on each node.
     ChangeUsers,

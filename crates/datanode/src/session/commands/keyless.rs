@@ -71,7 +71,9 @@ fn start_mode(shared: &ConnectionState, command: NodeCommand, args: Args<'_>) ->
         NodeCommand::Wait => when_idle_if(node.durability.replication.is_enabled()),
         NodeCommand::WaitAof => when_idle_if(node.durability.log().is_some()),
         NodeCommand::Info => when_idle_if(info::needs_other_nodes(shared, args)),
-        NodeCommand::Unblock if node.clients.count_blocked() == 0 => StartMode::AtOnce,
+        NodeCommand::Kill | NodeCommand::Unblock if node.clients.count_blocked() == 0 => {
+            StartMode::AtOnce
+        }
         NodeCommand::Select | NodeCommand::Caching | NodeCommand::Reset | NodeCommand::Quit => {
             StartMode::AtOnce
         }
@@ -93,7 +95,7 @@ pub(super) async fn run(
     let Some(command) = spec.node_command() else { return run_function().await };
     match command {
         // As in Redis, these commands do not wait inside a transaction.
-        NodeCommand::Wait | NodeCommand::WaitAof | NodeCommand::Unblock
+        NodeCommand::Wait | NodeCommand::WaitAof | NodeCommand::Kill | NodeCommand::Unblock
             if placement == Placement::InTransaction =>
         {
             run_function().await
@@ -120,14 +122,14 @@ reason: "The node of the client to redirect to does not answer; cache nothing un
 }),
             }
         }
-        NodeCommand::Unblock => {
+        NodeCommand::Kill | NodeCommand::Unblock => {
             let ended = || node.clients.unblocked_commands(number(args.at(2))?);
             let ended_before = ended();
             let reply = run_function().await?;
             // After the reply the client may push an element, which a cancelled command must not take.
             node.clients.cancellations_confirmed().await;
             // The command may have got its element or its timeout before the cancellation has reached it.
-            let is_too_late = spec.name == "client|unblock" && ended() == ended_before;
+            let is_too_late = matches!(command, NodeCommand::Unblock) && ended() == ended_before;
             Ok(if is_too_late { BytesMut::from(":0\r\n") } else { reply })
         }
         NodeCommand::ChangeUsers => {

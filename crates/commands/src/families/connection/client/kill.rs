@@ -31,7 +31,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::None,
     flags: OWN_FLAGS.and(Flags::ADMIN),
-    run: Run::Node(NodeCommand::Unblock, run),
+    run: Run::Node(NodeCommand::Kill, run),
     extras: &Extras::NONE,
 };
 
