@@ -15,7 +15,8 @@ use smallvec::SmallVec;
 const GROUPS: usize = 64;
 /// A key is certain to be found if it has more than a fifth of the calls in its group.
 const CANDIDATES_PER_GROUP: usize = 4;
-/// Returns whether chance cannot have multiplied the estimate for a key or a slot. Fast commands need about 1,000 calls per second for
+
+/// Returns whether the rate of a key or a slot rests on enough samples to be reported. Fast commands need about 1,000 calls per second for
 /// that. Each slow call is a sample, and a batch of coalesced reads is one sample with its exact number of calls.
 pub(super) fn is_reliable(samples: u64, calls: u64) -> bool {
     samples >= 32 || calls >= 2000

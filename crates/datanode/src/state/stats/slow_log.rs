@@ -14,8 +14,9 @@ use crate::util::parse::number;
 /// Number of words of a request that are kept, and bytes of each.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
-/// The number of the slowest commands that are kept of each minute, and for how many seconds.
+/// The log keeps this many of the slowest commands of each minute.
 const SLOWEST_MAX: usize = 8;
+/// How long the slowest commands are kept, in seconds.
 const SLOWEST_KEPT_S: u64 = 5 * 60;
 
 /// Settings of Redis and Valkey that take a password. Tools send them even if annulet refuses them.
